@@ -153,7 +153,8 @@ class Network:
             if subnet.bridge not in present:
                 _ip(
                     self.namespace,
-                    f"link add {subnet.bridge} type bridge",
+                    # Else it borrows a port's address, and loses it when that host leaves.
+                    f"link add {subnet.bridge} address {mac_of(subnet.cidr.network_address + 1)} type bridge",
                     f"link set {subnet.bridge} alias {subnet.az}={subnet.cidr}",
                     f"addr add {subnet.cidr.network_address + 1}/{subnet.cidr.prefixlen} dev {subnet.bridge}",
                     f"link set {subnet.bridge} up",

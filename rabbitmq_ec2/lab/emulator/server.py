@@ -51,7 +51,9 @@ class _Application:
         if (page := self._pages.get(environ["PATH_INFO"])) and "HTTP_AUTHORIZATION" not in environ:
             return "200 OK", {"Content-Type": "text/html; charset=utf-8"}, page().encode()
         body = b""  # one that comes in pieces is an object's content
-        if "chunked" not in environ.get("HTTP_TRANSFER_ENCODING", ""):
+        if "chunked" in environ.get("HTTP_TRANSFER_ENCODING", ""):
+            environ["wsgi.input"] = io.BytesIO(environ["wsgi.input"].read())
+        else:
             length = int(environ.get("CONTENT_LENGTH") or 0)
             body = environ["wsgi.input"].read(length) if length else b""
             # SDKs compress PutMetricData above 10 KB. For S3, the header describes the stored object.

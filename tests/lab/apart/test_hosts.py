@@ -31,7 +31,7 @@ from rabbitmq_ec2.lab.load_balancers.configuration import (
 )
 from rabbitmq_ec2.lab.load_balancers.haproxy import HAProxy
 from rabbitmq_ec2.lab.load_balancers.health import Checker, marked
-from rabbitmq_ec2.lab.network import Network, bridge_of
+from rabbitmq_ec2.lab.network import Network, bridge_of, mac_of
 from rabbitmq_ec2.lab.paths import STATE_ROOT, LabPaths, cache_directory
 from rabbitmq_ec2.lab.system import LabError, run
 
@@ -336,6 +336,12 @@ def test_a_host_that_lost_power_is_replaced_under_the_same_address(machine: Mach
     fetch = ["curl", "-sS", "--max-time", "1", f"http://{spec.address}:8080/proof"]
     assert machine.hosts[0].run(fetch).stdout == "user-data ran\n"
     machine.hosts[1] = replacement
+
+
+def test_a_gateways_hardware_address_does_not_depend_on_its_hosts(machine):
+    subnet = machine.specs[0].subnet
+    shown = run(["ip", "-n", machine.paths.vpc_namespace, "-json", "link", "show", bridge_of(subnet)]).stdout
+    assert json.loads(shown)[0]["address"] == mac_of(subnet[1])
 
 
 def test_a_graceful_stop_lets_services_end_in_order(machine: Machine) -> None:

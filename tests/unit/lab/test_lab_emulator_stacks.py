@@ -296,6 +296,14 @@ def test_a_client_that_stops_in_the_middle_of_a_request_holds_nobody_up(aws: Emu
         assert requests.get(f"http://127.0.0.1:{aws.port}/", timeout=3).status_code == 403  # unsigned, but answered
 
 
+def test_a_chunked_upload_that_stops_holds_nobody_up(aws):
+    with socket.create_connection(("127.0.0.1", aws.port)) as frozen:
+        head = b"POST /moto-api/config HTTP/1.1\r\nHost: motoapi.amazonaws.com\r\nContent-Length: 9\r\n"
+        frozen.sendall(head + b"Transfer-Encoding: chunked\r\n\r\n1\r\n{\r\n")
+        for _ in range(20):  # the first may overtake the upload
+            assert requests.get(f"http://127.0.0.1:{aws.port}/", timeout=3).status_code == 403
+
+
 def test_a_failure_of_the_emulator_is_an_error_that_a_client_can_show(
     aws: EmulatedAws, monkeypatch: pytest.MonkeyPatch
 ) -> None:
