@@ -103,16 +103,24 @@ class CatchUp:
         self._passed: set[tuple[str, str]] = set()
 
     def behind(self, broker: Broker, queues: Iterable[QuorumQueue]) -> str | None:
-        """Raises Unreachable when the broker does not answer. One request for each queue, up to the first behind."""
+        """The first queue that is behind. Raises Unreachable when the broker does not answer.
+
+        All queues get their mark in the first call. A busy queue's followers always trail a fresh mark, so marking
+        them in turn would take one call per queue.
+        """
+        first = None
         for queue in queues:
             key = (queue.vhost, queue.name)
-            if key not in self._passed:
-                if reason := self._reason(key, broker.quorum_status(*key)):
-                    return reason
+            if key in self._passed or (first and key in self._marks):
+                continue
+            if reason := self._reason(key, broker.quorum_status(*key)):
+                first = first or reason
+            else:
                 self._passed.add(key)
-        self._marks.clear()
-        self._passed.clear()
-        return None
+        if not first:
+            self._marks.clear()
+            self._passed.clear()
+        return first
 
     def _reason(self, key: tuple[str, str], members: Sequence[dict[str, Any]]) -> str | None:
         if not members:

@@ -96,3 +96,11 @@ def test_a_queue_deleted_meanwhile_holds_nobody_up_and_no_answer_is_no_caught_up
     world.loopback.on("GET /api/queues/quorum/%2F/orders/status", {"error": "timeout"}, status=500)
     with pytest.raises(Unreachable, match="HTTP 500"):
         CatchUp().behind(broker, [ORDERS])
+
+
+def test_any_number_of_busy_queues_passes_in_the_second_call(world, broker):
+    mine, queues = CatchUp(), [QuorumQueue(f"q{number}", "/", NAMES[0], NAMES, NAMES) for number in range(40)]
+    for index, expected in ((100, f"quorum queue q0: {NAMES[2]} is 5 log entries behind"), (200, None)):
+        for queue in queues:
+            stands(world, queue, index, index, index - 5)
+        assert mine.behind(broker, queues) == expected
