@@ -62,6 +62,7 @@ class ReturnDeliveries:
         running, now = self._host.broker().running_nodes(), self._host.clock.monotonic()
         if not all(running.values()):
             self._until = now + AFTERWARDS_SECONDS
+        self._until = max(self._until, self._host.peer_silent_at + AFTERWARDS_SECONDS)
         if 2 * sum(running.values()) <= len(running) or self._until < now < self._next:
             return
         self._next = now  # a look that fails is repeated

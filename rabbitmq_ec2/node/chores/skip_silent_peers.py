@@ -31,6 +31,8 @@ class SkipSilentPeers:
         known = hosts_file.addresses_in(self._host.paths.hosts)
         addresses = [known[peer] for peer in self._host.peers if peer in known]
         silent = set(filter(peers.is_silent, addresses))
+        if silent:
+            self._host.peer_silent_at = self._host.clock.monotonic()
         if not addresses or not (silent or self._may_have_rules):
             return
         self._may_have_rules = True

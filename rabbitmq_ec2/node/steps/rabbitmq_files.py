@@ -33,7 +33,10 @@ def write_configuration(host: Host, secrets: Secrets, account: Account, delayed_
     directory(etc / "conf.d", owner=group)
     plugins = enabled_plugins((source / "enabled_plugins").read_text(), delayed_plugin, cluster.plugins)
     plugins = with_lent_plugins(plugins, etc / "enabled_plugins", lent(host.table))
-    changed = [write(etc / name, (source / name).read_text(), owner=ROOT) for name in STATIC_FILES]
+    static = {name: (source / name).read_text() for name in STATIC_FILES}
+    if cluster.may_have_mnesia:
+        static["advanced.config"] = re.sub(r" *\{inet_dist_\w+_options,.*\n", "", static["advanced.config"])
+    changed = [write(etc / name, content, owner=ROOT) for name, content in static.items()]
     variables = (source / "rabbitmq-env.conf").read_text() + (ON_MNESIA if cluster.asks_for_mnesia else "")
     of_the_series = "before-4.3.conf" if cluster.may_have_mnesia else "from-4.3.conf"
     changed += [

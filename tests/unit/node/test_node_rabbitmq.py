@@ -134,6 +134,7 @@ def test_mnesias_partitions_are_handled_only_where_there_may_be_some(world: Worl
     tell(world.paths, with_server(cluster(), "4.2.9"))
     write_configuration(world.host(), Secrets(USERS, COOKIE, GOSSIP_KEY), myself(), None)
     assert "pause_minority" in series.read_text()
+    assert "{raw," not in (world.paths.rabbitmq_etc / "advanced.config").read_text()
 
 
 # -- ready -------------------------------------------------------------------------------------------------------------

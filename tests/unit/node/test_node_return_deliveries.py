@@ -5,7 +5,9 @@ import json
 import pytest
 
 from rabbitmq_ec2.node.chores.return_deliveries import AFTERWARDS_SECONDS, FREE, SELDOM_SECONDS, ReturnDeliveries
+from rabbitmq_ec2.node.chores.skip_silent_peers import SkipSilentPeers
 from rabbitmq_ec2.node.errors import NotYet
+from rabbitmq_ec2.node.machine import hosts_file
 from rabbitmq_ec2.node.machine.commands import Result
 from tests.unit.node.world import NODE, PEERS, World, cluster_of, tell, with_server
 
@@ -83,3 +85,15 @@ def test_a_look_that_fails_is_repeated(cluster: Cluster) -> None:
             cluster.looks_in(30)
     cluster.world.programs.react("rabbitmqctl", reaction=cluster._look)
     assert cluster.looks_in(30) == 1
+
+
+def test_an_outage_between_two_runs_is_followed_up(cluster, world, silent):
+    host = world.boot().host
+    cluster.chore = ReturnDeliveries(host)
+    cluster.looks_in(60)
+    world.programs.on("ip")
+    hosts_file.update(world.paths.hosts, {PEERS[0]: "away"})
+    silent.add("away")
+    SkipSilentPeers(host)()
+    assert cluster.looks_in(AFTERWARDS_SECONDS) == AFTERWARDS_SECONDS / 30
+    assert cluster.looks_in(300) <= 1
