@@ -11,12 +11,42 @@ DRAIN_LIMIT_SECONDS = 180.0
 
 CLIENT_PORTS = (5671, 5672, 15671, 15672)
 
+TRANSFER_LIMIT_SECONDS = 60.0
+
+TRANSFER_LEADERS = """
+Peers = [{erpc:call(Node, rabbit_fifo, version, [], 5000), Node}
+         || Node <- rabbit_maintenance:primary_replica_transfer_candidate_nodes()],
+Deadline = erlang:monotonic_time(second) + 45,
+Await = fun
+    Await(Leader, 0) -> ra:stop_server(quorum_queues, Leader);
+    Await({Name, _} = Leader, Tries) ->
+        timer:sleep(20),
+        lists:member(ra_leaderboard:lookup_leader(Name), [Leader, undefined]) andalso Await(Leader, Tries - 1)
+end,
+lists:foldl(fun(Queue, Nodes) ->
+    {Name, _} = Leader = amqqueue:get_pid(Queue),
+    erlang:monotonic_time(second) < Deadline
+        andalso lists:any(fun(Node) -> ra:transfer_leadership(Leader, {Name, Node}) =:= ok end, Nodes)
+        andalso Await(Leader, 50),
+    lists:reverse(Nodes)
+end, [Node || {Version, Node} <- Peers, Version =:= element(1, lists:min(Peers))],
+rabbit_amqqueue:list_local_leaders()).
+"""
+"""RabbitMQ's drain stops all leaders at once. The elections then wait for each other's fsyncs and can split the vote.
+
+This transfers one at a time. It stops a leader whose transfer hangs, which Ra would leave for 30 s. During an upgrade
+it chooses an old node, because replicas do not vote for a newer one.
+"""
+
 
 def drain(host: Host) -> bool:
     """Close listeners and connections, move leaders away. Returns whether the node is drained.
 
     The command has been seen to fail on a node that it did drain: the listeners tell.
     """
+    transfer = host.run(["rabbitmqctl", "eval", TRANSFER_LEADERS], limit=TRANSFER_LIMIT_SECONDS)
+    if not transfer.ok:
+        log.warning("leader transfer failed, so the remaining queues hold elections: %s", transfer.output[-300:])
     result = host.run(["rabbitmq-upgrade", "drain"], limit=DRAIN_LIMIT_SECONDS)
     if result.ok:
         return True

@@ -10,6 +10,7 @@ from rabbitmq_ec2.node.cluster.lock import LOCK, SUCCESSOR_GRACE, MaintenanceLoc
 from rabbitmq_ec2.node.cluster.ownership import Ownership
 from rabbitmq_ec2.node.drain import departure, hand_over
 from rabbitmq_ec2.node.drain.departure import Departure
+from rabbitmq_ec2.node.drain.hand_over import TRANSFER_LEADERS
 from rabbitmq_ec2.node.drain.quorum import Quorum
 from rabbitmq_ec2.node.drain.successor import ASK_EVERY_SECONDS
 from rabbitmq_ec2.node.drain.turn import Turn
@@ -49,6 +50,7 @@ class Scene:
         world.load_balancing.calls = world.programs.calls  # one list, for their order
         world.systemd.states |= {RABBITMQ: "active", CONSUL: "active"}
         world.programs.on("rabbitmq-upgrade")
+        world.programs.on("rabbitmqctl", "eval", TRANSFER_LEADERS)
         world.programs.react("systemctl", "stop", MOUNT, reaction=self._unmount)
         world.cluster_runs(NODE, *PEERS)
         set_mounted(world.paths)
@@ -409,3 +411,11 @@ def test_a_broker_whose_disk_is_dead_has_nothing_to_be_drained(scene: Scene) -> 
     scene.world.clock.sleep(DEAD_STORAGE_SECONDS)
     assert scene.leave()
     assert scene.done == ["stop boot", *STOP]
+
+
+@pytest.mark.parametrize("code", [0, 70])
+def test_leaders_are_transferred_first_and_the_drain_follows_in_any_case(scene, code):
+    scene.world.programs.on("rabbitmqctl", "eval", TRANSFER_LEADERS, code=code)
+    assert scene.leave()
+    last_words = [call[-1] for call in scene.world.programs.calls]
+    assert last_words[last_words.index("drain") - 1] == TRANSFER_LEADERS
