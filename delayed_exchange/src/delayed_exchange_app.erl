@@ -12,4 +12,5 @@ stop(_) -> ok.
 init([]) ->
     Manager = #{id => manager, start => {delayed_exchange_manager, start_link, []}, shutdown => 10000},
     Sweeper = #{id => sweeper, start => {delayed_exchange_sweeper, start_link, []}},
-    {ok, {#{intensity => 10, period => 1}, [Manager, Sweeper]}}.
+    Failover = #{id => failover, start => {quorum_failover, start_link, []}},
+    {ok, {#{intensity => 10, period => 1}, [Manager, Sweeper, Failover]}}.

@@ -1,0 +1,67 @@
+"""Leader transfer, early elections and concurrent recovery, on three plain brokers."""
+
+import pytest
+
+from rabbitmq_ec2.lab.images.debian import DEBIAN
+from rabbitmq_ec2.lab.images.image import ensure_image
+from rabbitmq_ec2.lab.paths import cache_directory
+from rabbitmq_ec2.node.drain.hand_over import TRANSFER_LEADERS
+from tests.lab.apart.brokers import plain_brokers
+
+pytestmark = [pytest.mark.lab, pytest.mark.drill]
+
+LED_BY_3 = "[Name || {Name, {_, b3@localhost}, _} <- ra_leaderboard:overview(), Name =/= rabbitmq_metadata]"
+
+FREEZE_3 = f"""
+erpc:multicall([b1@localhost, b2@localhost], sys, suspend, [aten_detector]),
+erpc:cast(b3@localhost, os, cmd, ["kill -STOP " ++ erpc:call(b3@localhost, os, getpid, [])]),
+(fun Wait() ->
+    case {{lists:member(b3@localhost, nodes()), {LED_BY_3}}} of
+        {{false, _}} -> disconnected;
+        {{true, []}} -> elected;
+        _ -> timer:sleep(100), Wait()
+    end
+end)().
+"""
+"""With Ra's own detector suspended, only the plugin can start an election before the connection times out."""
+
+
+@pytest.fixture(scope="module")
+def brokers(tmp_path_factory):
+    image = ensure_image(cache_directory(), DEBIAN)
+    with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=3, cluster=5) as brokers:
+        yield brokers
+
+
+@pytest.fixture
+def queues(brokers, request):
+    """Led by the third broker. Each must keep its message."""
+    names = [f"{request.node.name}-{number}" for number in range(20)]
+    with brokers.channel(3) as channel:
+        for name in names:
+            channel.queue_declare(name, durable=True, arguments={"x-queue-leader-locator": "client-local"})
+            channel.basic_publish("", name, name.encode())
+    assert brokers.evaluate(f"length({LED_BY_3}).") == str(len(names))
+    yield names
+    with brokers.channel(3) as channel:
+        for name in names:
+            assert channel.basic_get(name, auto_ack=True)[2] == name.encode()
+            channel.queue_delete(name)
+
+
+def test_a_draining_node_transfers_its_leaders_to_both_peers(brokers, queues):
+    brokers.evaluate(TRANSFER_LEADERS, 3)
+    assert brokers.evaluate(f"{LED_BY_3}.") == "[]"
+    assert {queue["leader"] for queue in brokers.api("GET", "queues?disable_stats=true")} == {
+        "b1@localhost",
+        "b2@localhost",
+    }
+
+
+def test_a_silent_nodes_queues_elect_leaders_and_its_replicas_recover(brokers, queues):
+    outcome = brokers.evaluate(FREEZE_3)
+    brokers.kill(3)
+    brokers.start(3)
+    brokers.wait()
+    assert outcome == "elected"
+    assert brokers.evaluate("rabbit:await_startup(), rabbit_quorum_queue:list_with_minimum_quorum().", 3) == "[]"
