@@ -3,11 +3,12 @@
     python -m benchmarks.failover a2d473c [--rounds 3] [--case lose-one --case jitter]
 
 Each round deploys both sides in turn, in a new lab. The lab and the measuring clients always come from this tree.
-Without a commit, it measures the lab that is already deployed. A round of all cases takes about an hour.
+Without a commit, it measures the lab that is already deployed. All cases take about 15 minutes per side and round.
 """
 
 import argparse
 import json
+import shutil
 import statistics
 import subprocess
 import sys
@@ -19,9 +20,11 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
 import yaml
+from pika.exceptions import AMQPError
 from rich.table import Table
 
-from benchmarks.failover_cases import CASES, Bench
+from benchmarks.failover_bench import Bench
+from benchmarks.failover_cases import CASES
 from benchmarks.recovery import say
 from rabbitmq_ec2.lab.efs.faults import NodeStorage
 from rabbitmq_ec2.lab.paths import LabPaths
@@ -30,7 +33,7 @@ from rabbitmq_ec2.operations.clients.aws import process_environment
 from rabbitmq_ec2.operations.clients.cdk import PROJECT
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.lab import Lab, run
-from rabbitmq_ec2.operations.drill.faults import Options
+from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
@@ -38,6 +41,7 @@ from rabbitmq_ec2.settings.load import load_environment
 from rabbitmq_ec2.terminal import Console
 
 REPORT = Path("drill-report/failover").resolve()
+FAILED = "failed"
 
 
 def check_out(commit: str, environment: Environment, directory: Path) -> Path:
@@ -52,7 +56,7 @@ def check_out(commit: str, environment: Environment, directory: Path) -> Path:
 
 @contextmanager
 def deployed(project: Path, environment: Environment, *, nfs: bool) -> Iterator[None]:
-    """A new lab that runs the cluster of `project`."""
+    """A new lab that runs the cluster of `project`. No NFS lease: on AWS it expires before a replacement boots."""
     paths, lab, log = LabPaths.of(environment), Lab(environment), REPORT / "deploy.log"
     if paths.state.exists():
         raise OperationError(f"lab {paths.name} is already up", f"Run `make destroy ENV={paths.name}` first.")
@@ -67,13 +71,27 @@ def deployed(project: Path, environment: Environment, *, nfs: bool) -> Iterator[
             while process.poll() is None:
                 for node in environment.nodes if nfs else ():  # before the first boot, which saves a replacement
                     with suppress(LabError):
-                        NodeStorage(paths, node.name).interpose()
+                        NodeStorage(paths, node.name).interpose(lease=False)
                 time.sleep(0.5)
             if process.returncode:
                 raise OperationError(f"cdk {arguments[0]} failed", f"See {log}.")
         yield
     finally:
         run(lab.command("down"), 300)
+
+
+def measure(environment: Environment, case: str) -> dict[str, float]:
+    """One case's results by name."""
+    shutil.rmtree(REPORT / case, ignore_errors=True)
+    with WatchedCluster(Deployment(environment), REPORT / case, say) as cluster:
+        bench = Bench(cluster)
+        try:
+            bench.require_health()
+            CASES[case](bench)
+        except (OperationError, AMQPError) as error:
+            say(f"{case} failed: {error!r}")
+            return {FAILED: 1}
+        return bench.results
 
 
 def main() -> None:
@@ -83,7 +101,7 @@ def main() -> None:
     parser.add_argument("--env", default="local")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--case", action="append", choices=CASES, help="default: all")
-    parser.add_argument("--no-nfs", dest="nfs", action="store_false", help="no NFS latency, leases or lost writes")
+    parser.add_argument("--no-nfs", dest="nfs", action="store_false", help="no NFS latency or lost writes")
     arguments = parser.parse_args()
     environment = load_environment(arguments.env)
     LabPaths.of(environment)  # refuses an environment on AWS
@@ -97,9 +115,8 @@ def main() -> None:
             for side, project in list(sides.items()) * arguments.rounds:
                 with deployed(project, environment, nfs=arguments.nfs) if arguments.commit else nullcontext():
                     for case in arguments.case or CASES:
-                        bench = Bench(Deployment(environment), Options(nfs=arguments.nfs), REPORT / case)
-                        for name, value in CASES[case](bench).items():
-                            say(f"{side}: {case}: {name}: {value:.1f}")
+                        for name, value in measure(environment, case).items():
+                            say(f"{side}: {case}: {name}: {value:.2f}")
                             results[case, name][side].append(value)
         finally:
             table = Table("Case", "Seconds or count", *sides, title="median/worst (runs)")
@@ -107,10 +124,12 @@ def main() -> None:
                 table.add_row(*row, *(_summary(values[side]) for side in sides))
             if results:
                 Console().print(table)
+    if any(name == FAILED for _, name in results):
+        sys.exit("Some cases failed: see the messages above.")
 
 
 def _summary(values: list[float]) -> str:
-    return f"{statistics.median(values):.1f}/{max(values):.1f} ({len(values)})" if values else "-"
+    return f"{statistics.median(values):.2f}/{max(values):.2f} ({len(values)})" if values else "-"
 
 
 if __name__ == "__main__":

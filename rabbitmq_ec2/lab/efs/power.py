@@ -16,11 +16,17 @@ def off_switch(mode_file: Path) -> Path:
     return mode_file.with_suffix(".off")
 
 
+def no_lease_switch(mode_file: Path) -> Path:
+    """While this file exists, locks on that file system end with their host."""
+    return mode_file.with_suffix(".no-lease")
+
+
 @contextmanager
 def power_off(pids: Sequence[int], exports: str) -> Iterator[None]:
     """Kill a host's processes inside this block. Affects its mounts of `fuse.py`, except those below `exports`."""
     mounts = _mounts(pids, exports)
-    locked = [handle for pid in pids for handle in _reopen_locked(pid, tuple(mounts))] if mounts else []
+    leased = tuple(place for place, switch in mounts.items() if not no_lease_switch(switch).exists())
+    locked = [handle for pid in pids for handle in _reopen_locked(pid, leased)] if leased else []
     for switch in mounts.values():
         switch.touch()
     try:

@@ -35,7 +35,6 @@ from rabbitmq_ec2.operations.drill.faults.outage import (
 from rabbitmq_ec2.operations.drill.faults.random_rounds import random_rounds
 from rabbitmq_ec2.operations.drill.faults.replacement import roll, roll_at_once, roll_undrained, two_alive
 from rabbitmq_ec2.operations.drill.faults.total_loss import lose_everything, retain_backups
-from rabbitmq_ec2.operations.drill.traffic import CLIENTS
 
 
 @dataclass(frozen=True)
@@ -62,7 +61,6 @@ class Drill:
     clean_up: Callable[[WatchedCluster], None] | None = None
     """When all has been accounted for."""
     cuts_power: bool = False
-    clients: int = CLIENTS
     replaces_cluster: bool = False
     """The fault deploys a new cluster, and so brings its own traffic and judges it."""
 

@@ -107,6 +107,7 @@ def main() -> None:
     """Publish and consume until told to stop, and drain."""
     settings = json.loads(sys.stdin.readline())
     names, directory = settings.pop("clients"), Path(settings.pop("directory"))
+    rate = settings.pop("rate", PLAN.rate)
     endpoint = Endpoint(Path(settings.pop("addresses")), **settings)
     reset_queues(endpoint, names, declare=True)
     ledgers, publishers = [ledger_of(name, directory) for name in names], []
@@ -115,7 +116,8 @@ def main() -> None:
         ledger.publish_until = time.time() + PLAN.duration
         ledger.consume_until = ledger.publish_until + DRAIN_LIMIT
         _start(Consuming(endpoint.target(name, turn + 1), ledger.plan, ledger, 0).run, stopping)
-        publishers.append(_start(Publishing(endpoint.target(name, turn), ledger.plan, ledger, 0).run, stopping))
+        plan = replace(ledger.plan, rate=rate)
+        publishers.append(_start(Publishing(endpoint.target(name, turn), plan, ledger, 0).run, stopping))
     print("started", flush=True)
     sys.stdin.readline()  # `stop`, or the parent's end
     stopping.set()

@@ -25,11 +25,11 @@ from rabbitmq_ec2.operations.drill.watch_brokers import BrokerAnswer
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.status.survey import read_alarms
 
-POLL, POLL_ALARMS = 0.5, 5.0
+POLL, POLL_ALARMS = 1.0, 5.0
 """Seconds between two looks at the nodes in AWS, and at the alarms."""
 
-LEADERS_LIMIT = 90.0
-"""Seconds that leaders may stay unbalanced when all else is well."""
+LEADERS_LIMIT = 240.0
+"""Seconds that leaders may stay unbalanced when all else is well: two attempts of the agent (spread_leaders.py)."""
 
 HELD = 3.0
 """Seconds all conditions must hold together before a cluster counts as whole."""

@@ -34,7 +34,7 @@ def run_drill(
             drill.prepare(cluster)
         if drill.replaces_cluster:
             return _replace_cluster(cluster, Result(drill, options, began=time.time()))
-        traffic = Traffic(cluster, drill.clients)
+        traffic = Traffic(cluster)
         result = Result(drill, options, began=time.time())
         traffic.start()
         try:

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from rabbitmq_ec2.operations.clients.broker import lab_server_name
 from rabbitmq_ec2.operations.drill.accounting import History, history
-from rabbitmq_ec2.operations.drill.clients import ABORTED, DELAYED, ledger_of
+from rabbitmq_ec2.operations.drill.clients import ABORTED, DELAYED, PLAN, ledger_of
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.loadtest.ledger import Ledger
@@ -40,8 +40,8 @@ class ClientSet:
 class Traffic:
     """Started, stopped, accounted for."""
 
-    def __init__(self, cluster: WatchedCluster, clients: int = CLIENTS) -> None:
-        self._cluster, self._clients = cluster, clients
+    def __init__(self, cluster: WatchedCluster, clients: int = CLIENTS, rate: float = PLAN.rate) -> None:
+        self._cluster, self._clients, self._rate = cluster, clients, rate
         self._sets: list[ClientSet] = []
         self._stopped_at = 0.0
 
@@ -68,7 +68,7 @@ class Traffic:
         if self._cluster.environment.versions.delayed_plugin is None:  # the archived plugin would lose some
             names.append(f"{PREFIX}{name}{DELAYED}")
         settings = {
-            "clients": names,
+            "clients": names, "rate": self._rate,
             "addresses": str(addresses), "port": port, "directory": str(directory),
             "authority": authority,
         }  # fmt: skip
@@ -76,10 +76,11 @@ class Traffic:
         ledgers = {client: ledger_of(client, directory) for client in names}
         self._sets.append(ClientSet(kind, process, directory / f"{name}.err", ledgers))
 
-    def is_flowing(self) -> bool:
-        """Whether every set has confirmations of the last two seconds."""
-        since = time.time() - 2
-        return all(any(one.confirmed.max() > since for one in clients.ledgers.values()) for clients in self._sets)
+    def is_flowing(self, since: float | None = None) -> bool:
+        """Whether every publisher has had a confirm since then, by default in the last two seconds."""
+        since = since or time.time() - 2
+        ledgers = (one.used() for clients in self._sets for one in clients.ledgers.values())
+        return all(one.confirmed.max(initial=0) > since for one in ledgers)
 
     def stop(self) -> None:
         """End the publishing, let what is under way arrive, end the clients."""

@@ -20,7 +20,9 @@ from rabbitmq_ec2.node.cluster.broker import TLS_PORT, Broker, QuorumQueue
 from rabbitmq_ec2.node.errors import Unreachable
 from rabbitmq_ec2.node.machine.loopback import Answer
 
-INTERVAL = 0.5
+INTERVAL, INTERVAL_PER_QUEUE, LONGEST_INTERVAL = 0.5, 0.01, 4.0
+"""Seconds. Listing many queues twice a second would slow down the recovery that is being timed."""
+
 CONNECT_LIMIT, ANSWER_LIMIT = 1.5, 4.0
 """Seconds. A broker that has just lost a peer may wait for it."""
 
@@ -73,7 +75,8 @@ def watch(node: str, addresses: Path, login: tuple[str, str]) -> None:
         answer = ask(session, node, address) if address else BrokerAnswer(node, "", error="no address")
         sys.stdout.write(json.dumps(asdict(answer)) + "\n")
         sys.stdout.flush()
-        time.sleep(max(0.0, INTERVAL - (time.time() - asked)))
+        interval = min(max(INTERVAL, INTERVAL_PER_QUEUE * len(answer.queues)), LONGEST_INTERVAL)
+        time.sleep(max(0.0, interval - (time.time() - asked)))
 
 
 def main() -> None:

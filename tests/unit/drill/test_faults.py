@@ -11,6 +11,7 @@ from rabbitmq_ec2.node.cluster.broker import QuorumQueue
 from rabbitmq_ec2.operations.clients.lab import Lab
 from rabbitmq_ec2.operations.drill.catalogue import BY_NAME
 from rabbitmq_ec2.operations.drill.faults import Options, growth
+from rabbitmq_ec2.operations.drill.faults.random_rounds import lose_during
 from rabbitmq_ec2.operations.drill.watch_brokers import BrokerAnswer
 from rabbitmq_ec2.operations.errors import OperationError
 
@@ -206,7 +207,7 @@ def test_the_queue_leader_that_is_lost_leads_queues_which_clients_use(cluster: A
 def test_a_random_run_is_the_same_for_the_same_seed_and_another_for_another(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster.wait_whole = lambda limit: SimpleNamespace(missing={})
+    cluster.wait_whole = lambda limit, ignored: SimpleNamespace(missing={})
     cluster.now = lambda: SimpleNamespace(brokers={}, hosts={}, nodes={})
 
     def rounds(seed: int) -> list[str]:
@@ -220,7 +221,15 @@ def test_a_random_run_is_the_same_for_the_same_seed_and_another_for_another(
 
 
 def test_a_random_run_stops_at_a_round_from_which_the_cluster_does_not_recover(cluster: Any) -> None:
-    cluster.wait_whole = lambda limit: SimpleNamespace(missing={"queues": "/x has no leader"})
+    cluster.wait_whole = lambda limit, ignored: SimpleNamespace(missing={"queues": "/x has no leader"})
     cluster.now = lambda: SimpleNamespace(brokers={}, hosts={}, nodes={})
     with pytest.raises(OperationError, match=r"round 1 \(.*has no leader"):
         BY_NAME["random"].fault(cluster, Options(rounds=8))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_an_overlapping_power_cut_hits_another_zone_during_the_outage(cluster, seed):
+    lose_during("cut", "heal")(cluster, Options(seed=seed))
+    cut, power_cut, heal = map(str.split, cluster.lab.told)
+    assert (cut[0], power_cut[0], heal) == ("cut", "power-cut", ["heal", cut[1]])
+    assert power_cut[-1] != f"q-{cut[1]}"

@@ -97,9 +97,14 @@ def lose_consul_leader(cluster: WatchedCluster, options: Options) -> None:
 
 def lose_queue_leader(cluster: WatchedCluster, options: Options) -> None:
     """The node that leads most of the queues with traffic."""
+    power_cut(cluster, [busiest_leader(cluster)], options.replace_after)
+
+
+def busiest_leader(cluster: WatchedCluster) -> str:
+    """The name of the node that leads most of the drill's queues."""
     queues = [queue for answer in cluster.now().brokers.values() for queue in answer.queues]
     leaders = [queue.leader.removeprefix("rabbit@") for queue in queues if queue.name.startswith(PREFIX)]
-    power_cut(cluster, [max(cluster.names, key=leaders.count)], options.replace_after)
+    return max(cluster.names, key=leaders.count)
 
 
 def die_at_every_step(cluster: WatchedCluster, _: Options) -> None:

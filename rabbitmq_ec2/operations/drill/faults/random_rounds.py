@@ -1,16 +1,38 @@
 """Faults chosen by a seed, one after the other."""
 
 import random
+import time
 from collections.abc import Sequence
 
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Fault, Options
-from rabbitmq_ec2.operations.drill.faults.loss import lose, lose_overlapping, lose_queue_leader
+from rabbitmq_ec2.operations.drill.faults.loss import lose, lose_overlapping, lose_queue_leader, power_cut
 from rabbitmq_ec2.operations.drill.faults.outage import freeze, partition, stop_consul
 from rabbitmq_ec2.operations.errors import OperationError
 
 WHOLE_LIMIT = 300.0
 """Seconds until the next round."""
+
+OVERLAP_SECONDS = 20.0
+"""The longest time that an outage lasts before, and after, the power cut that overlaps it."""
+
+
+def lose_during(outage: str, undo: str) -> Fault:
+    """One node has an `outage`, a fault command that takes a zone. Meanwhile another loses power."""
+
+    def fault(cluster: WatchedCluster, options: Options) -> None:
+        chance = random.Random(options.seed)  # noqa: S311 - not for secrets
+        out, lost = chance.sample(range(len(cluster.names)), 2)
+        zone = cluster.environment.availability_zones[out]
+        with cluster.lab.temporary_fault(outage, zone, undo=(undo, zone)):
+            cluster.mark(f"{outage}: {zone}")
+            time.sleep(chance.uniform(0, OVERLAP_SECONDS))
+            power_cut(cluster, [cluster.names[lost]], options.replace_after)
+            time.sleep(chance.uniform(0, OVERLAP_SECONDS))
+        cluster.mark(f"{undo}: {zone}")
+
+    return fault
+
 
 FAULTS: Sequence[tuple[str, Fault]] = (
     ("lose-one", lose(1)),
@@ -21,6 +43,11 @@ FAULTS: Sequence[tuple[str, Fault]] = (
     ("freeze-20", freeze(20)),
     ("consul-stop-3", stop_consul(3, 10)),
     ("lose-queue-leader", lose_queue_leader),
+    ("partition-10", partition(10)),
+    ("links-cut-20", partition(20, links_only=True)),
+    ("lose-during-partition", lose_during("cut", "heal")),
+    ("lose-during-links-cut", lose_during("cut-links", "heal")),
+    ("lose-during-freeze", lose_during("freeze", "thaw")),
 )
 
 
@@ -33,7 +60,7 @@ def random_rounds(cluster: WatchedCluster, options: Options) -> None:
         round_options = Options(replace_after=chance.choice([0, 0, 10, 30]), seed=chance.randrange(1 << 30))
         cluster.mark(f"round {number}: {name}")
         fault(cluster, round_options)
-        if missing := cluster.wait_whole(WHOLE_LIMIT).missing:
+        if missing := cluster.wait_whole(WHOLE_LIMIT, ignored=["leaders"]).missing:  # checked after the last round
             raise OperationError(
                 f"not healthy after round {number} ({name}): {'; '.join(missing.values())}",
                 f"Run it again with seed {options.seed}, or look at the cluster as it is.",

@@ -31,14 +31,19 @@ def roll_at_once(cluster: WatchedCluster, _: Options) -> None:
 def roll_undrained(cluster: WatchedCluster, _: Options) -> None:
     """The roll as others do it: nobody drains, the instance just shuts down."""
     for node in cluster.names:
-        before = cluster.instances()[node]
-        cluster.lab.fault("systemctl", node, "--", "stop", "rabbitmq-node-agent.service")
-        _terminate(cluster, before)
-        cluster.mark(f"{node} is replaced, without a drain")
-        _complete_terminating_hook(cluster, node, before)
-        cluster.wait_replaced(node, before)
+        replace_undrained(cluster, node)
         if node != cluster.names[-1]:
             cluster.wait_ready(node)
+
+
+def replace_undrained(cluster: WatchedCluster, node: str) -> None:
+    """Returns when the replacement has been launched."""
+    before = cluster.instances()[node]
+    cluster.lab.fault("systemctl", node, "--", "stop", "rabbitmq-node-agent.service")
+    _terminate(cluster, before)
+    cluster.mark(f"{node} is replaced, without a drain")
+    _complete_terminating_hook(cluster, node, before)
+    cluster.wait_replaced(node, before)
 
 
 def _terminate(cluster: WatchedCluster, instance: str) -> None:
