@@ -1,7 +1,7 @@
 """The load test's clients at a steady rate, in a process of their own, which may run inside the lab's VPC.
 
-Settings come on standard input, and a second line ends the publishing. Each name has one publisher, one queue, one
-consumer and one ledger: only so is there an order to check.
+Settings come on standard input, one more line starts the publishing if they say `waits`, and the last ends it.
+Each name has one publisher, one queue, one consumer and one ledger: only so is there an order to check.
 """
 
 import json
@@ -107,9 +107,12 @@ def main() -> None:
     """Publish and consume until told to stop, and drain."""
     settings = json.loads(sys.stdin.readline())
     names, directory = settings.pop("clients"), Path(settings.pop("directory"))
-    rate = settings.pop("rate", PLAN.rate)
+    rate, waits = settings.pop("rate", PLAN.rate), settings.pop("waits", False)
     endpoint = Endpoint(Path(settings.pop("addresses")), **settings)
     reset_queues(endpoint, names, declare=True)
+    if waits:  # this traffic would slow down the other set's declarations
+        print("declared", flush=True)
+        sys.stdin.readline()
     ledgers, publishers = [ledger_of(name, directory) for name in names], []
     stopping = threading.Event()
     for turn, (name, ledger) in enumerate(zip(names, ledgers, strict=True)):

@@ -55,9 +55,20 @@ class Traffic:
         authority = None if amqp.plain else deployment.authority()
         self._start_set(DIRECT, self._cluster.addresses_file, endpoint.port, authority)
         self._start_set(BALANCED, balancer, endpoint.port, "" if amqp.certificate_arn and authority else authority)
+        self._expect("declared")
+        self._tell("start")
+        self._expect("started")
+
+    def _tell(self, word: str) -> None:
+        for clients in self._sets:
+            if clients.process.stdin and clients.process.poll() is None:
+                clients.process.stdin.write(f"{word}\n")
+                clients.process.stdin.flush()
+
+    def _expect(self, word: str) -> None:
         for clients in self._sets:
             assert clients.process.stdout
-            if clients.process.stdout.readline().strip() != "started":
+            if clients.process.stdout.readline().strip() != word:
                 errors = clients.errors.read_text()[-500:]
                 raise OperationError(f"the clients ({clients.kind}) did not start: {errors}", "See `status`.")
 
@@ -68,7 +79,7 @@ class Traffic:
         if self._cluster.environment.versions.delayed_plugin is None:  # the archived plugin would lose some
             names.append(f"{PREFIX}{name}{DELAYED}")
         settings = {
-            "clients": names, "rate": self._rate,
+            "clients": names, "rate": self._rate, "waits": True,
             "addresses": str(addresses), "port": port, "directory": str(directory),
             "authority": authority,
         }  # fmt: skip
@@ -85,10 +96,7 @@ class Traffic:
     def stop(self) -> None:
         """End the publishing, let what is under way arrive, end the clients."""
         self._stopped_at = time.time()
-        for clients in self._sets:
-            if clients.process.stdin and clients.process.poll() is None:
-                clients.process.stdin.write("stop\n")
-                clients.process.stdin.flush()
+        self._tell("stop")
         deadline = time.monotonic() + END_LIMIT
         for clients in self._sets:
             try:
