@@ -42,6 +42,10 @@ LIMIT_SECONDS = 240.0
 AWAY_SECONDS = 240.0
 """For which a lost node is not replaced."""
 
+HOLD_FILES = """
+spawn(fun() -> put(files, [file:open("/dev/null", [raw]) || _ <- lists:seq(1, 820)]), timer:sleep(infinity) end).
+"""
+
 WRITES = "dd if=/dev/zero of=/mnt/rabbitmq/filler.$i bs=512 oflag=direct"
 WRITERS = f"for i in 1 2 3 4; do timeout 150 nice -n -10 {WRITES} >/dev/null 2>&1 & done"
 """More than 5,600 operations a second, which are 80 % of what a bursting file system does; and more than 1 MiB."""
@@ -132,10 +136,10 @@ def leave_little(b: Host, c: Host, lab: Lab) -> None:
     b.run(["sh", "-c", WRITERS])
     c.run(["mount", "-t", "tmpfs", "-o", "size=1M", "tmpfs", "/var/log/rabbitmq"])
     c.run(["dd", "if=/dev/zero", "of=/var/log/rabbitmq/filler", "bs=1K", "count=950"])
-    used = len(c.run(["sh", "-c", "ls /proc/$(pgrep -o beam.smp)/fd"]).stdout.split())
-    c.run(["sh", "-c", f"mkdir -p {DROPIN}; printf '[Service]\nLimitNOFILE={used * 5 // 4}\n' > {DROPIN}/90.conf"])
+    c.run(["sh", "-c", f"mkdir -p {DROPIN}; printf '[Service]\nLimitNOFILE=1000\n' > {DROPIN}/90.conf"])
     c.run(["systemctl", "daemon-reload"])
     c.run(["systemctl", "restart", "rabbitmq-server"], timeout=180)
+    c.run(["rabbitmqctl", "eval", HOLD_FILES])
     c.run(["rabbitmqctl", "set_vm_memory_high_watermark", "absolute", "50MB"])
 
 
