@@ -13,4 +13,5 @@ init([]) ->
     Manager = #{id => manager, start => {delayed_exchange_manager, start_link, []}, shutdown => 10000},
     Sweeper = #{id => sweeper, start => {delayed_exchange_sweeper, start_link, []}},
     Failover = #{id => failover, start => {quorum_failover, start_link, []}},
-    {ok, {#{intensity => 10, period => 1}, [Manager, Sweeper, Failover]}}.
+    Repair = #{id => repair, start => {quorum_repair, start_link, []}},
+    {ok, {#{intensity => 10, period => 1}, [Manager, Sweeper, Failover, Repair]}}.

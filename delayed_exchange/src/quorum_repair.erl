@@ -1,0 +1,59 @@
+%% Completes interrupted queue declarations.
+%%
+%% RabbitMQ records a quorum queue, starts its replicas and then triggers the first election. After a node loss or
+%% partition in between, the queue lacks replicas or a leader. Nothing retries, and the queue blocks every roll.
+-module(quorum_repair).
+-behaviour(gen_server).
+-export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2, replica/1]).
+
+%% Milliseconds between checks, and the consecutive checks that a replica must fail. Together they exceed the 60 s
+%% that RabbitMQ allows a declaration.
+-define(EVERY, 10000).
+-define(CHECKS, 8).
+%% Milliseconds for a call.
+-define(TIMEOUT, 5000).
+
+start_link() -> gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+
+init([]) -> {ok, #{}, ?EVERY}.
+
+handle_call(_, _, Failed) -> {reply, ok, Failed, ?EVERY}.
+handle_cast(_, Failed) -> {noreply, Failed, ?EVERY}.
+
+%% The state maps each incomplete queue to its failed checks. The replica IDs distinguish a queue that was declared again.
+handle_info(timeout, Failed) ->
+    Counts = [{Key, check(Queue, maps:get(Key, Failed, 0) + 1)}
+              || rabbit:is_serving(), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
+                 {Name, _} <- [amqqueue:get_pid(Queue)], is_blank(replica(Name)),
+                 Key <- [{Name, amqqueue:get_type_state(Queue)}]],
+    {noreply, maps:from_list(Counts), ?EVERY};
+handle_info(_, Failed) -> {noreply, Failed, ?EVERY}.
+
+check(_, Count) when Count < ?CHECKS -> Count;
+check(Queue, Count) ->
+    try repair(Queue) catch _:_ -> ok end,  % such as an unreachable peer: the next check retries
+    Count.
+
+%% Blank replicas could outvote one that holds messages. So all of them must be blank, or a leader must exist.
+repair(Queue) ->
+    {Name, _} = amqqueue:get_pid(Queue),
+    Replicas = [erpc:call(Node, ?MODULE, replica, [Name], ?TIMEOUT) || Node <- rabbit_queue_type:get_nodes(Queue)],
+    {ok, Queue} = rabbit_amqqueue:lookup(amqqueue:get_name(Queue)),
+    case {replica(Name), lists:all(fun is_blank/1, Replicas), lists:member(leader, Replicas)} of
+        {missing, AllBlank, HasLeader} when AllBlank; HasLeader -> rabbit_quorum_queue:recover(<<>>, [Queue]);
+        {empty, true, _} ->
+            logger:warning("Starting the first election of ~ts", [rabbit_misc:rs(amqqueue:get_name(Queue))]),
+            ra:trigger_election({Name, node()}, ?TIMEOUT);
+        _ -> ok
+    end.
+
+%% This node's replica: `missing` (it has no files either), `stopped`, `empty`, or its Raft state.
+replica(Name) ->
+    case ra:key_metrics({Name, node()}) of
+        #{state := noproc} ->
+            case ra_directory:uid_of(quorum_queues, Name) of undefined -> missing; _ -> stopped end;
+        #{state := State, last_index := 0} when State =:= follower; State =:= pre_vote -> empty;
+        #{state := State} -> State
+    end.
+
+is_blank(Replica) -> Replica =:= missing orelse Replica =:= empty.
