@@ -1,6 +1,6 @@
 """The load test's clients at a steady rate, in a process of their own, which may run inside the lab's VPC.
 
-Settings come on standard input, one more line starts the publishing if they say `waits`, and the last ends it.
+Settings come on standard input, one more line starts the publishing, and the last ends it.
 Each name has one publisher, one queue, one consumer and one ledger: only so is there an order to check.
 """
 
@@ -107,12 +107,11 @@ def main() -> None:
     """Publish and consume until told to stop, and drain."""
     settings = json.loads(sys.stdin.readline())
     names, directory = settings.pop("clients"), Path(settings.pop("directory"))
-    rate, waits = settings.pop("rate", PLAN.rate), settings.pop("waits", False)
+    rate = settings.pop("rate", PLAN.rate)
     endpoint = Endpoint(Path(settings.pop("addresses")), **settings)
     reset_queues(endpoint, names, declare=True)
-    if waits:  # this traffic would slow down the other set's declarations
-        print("declared", flush=True)
-        sys.stdin.readline()
+    print("declared", flush=True)
+    sys.stdin.readline()  # this traffic would slow down the other set's declarations
     ledgers, publishers = [ledger_of(name, directory) for name in names], []
     stopping = threading.Event()
     for turn, (name, ledger) in enumerate(zip(names, ledgers, strict=True)):

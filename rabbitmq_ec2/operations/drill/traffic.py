@@ -79,7 +79,7 @@ class Traffic:
         if self._cluster.environment.versions.delayed_plugin is None:  # the archived plugin would lose some
             names.append(f"{PREFIX}{name}{DELAYED}")
         settings = {
-            "clients": names, "rate": self._rate, "waits": True,
+            "clients": names, "rate": self._rate,
             "addresses": str(addresses), "port": port, "directory": str(directory),
             "authority": authority,
         }  # fmt: skip
