@@ -44,7 +44,7 @@ def lose_one(bench: Bench) -> None:
         with bench.connect(lost) as doomed:
             for queue in queues:
                 doomed.channel().queue_declare(queue, durable=True, arguments=led_here)
-        patient, hasty = (probes.enter_context(bench.probes(queues, *timeouts)) for timeouts in ((60, 3), (1, 0.5)))
+        patient, hasty = (probes.enter_context(bench.probes(queues, *timeouts)) for timeouts in ((60, 3), (2, 0.5)))
         time.sleep(1)
         channel, began = connection.channel(), time.monotonic()
         bench.cut_power([lost], replace_after=25)
@@ -57,7 +57,7 @@ def lose_one(bench: Bench) -> None:
         time.sleep(max(0.0, began + 20 - time.monotonic()))  # the NLB needs up to 14 s
     bench.results["gap, on a surviving node"] = longest([one for one in patient if not one.reconnects])
     bench.results["gap, NLB, no client timeout"] = longest(patient)
-    bench.results["gap, NLB, 1 s client timeout"] = longest(hasty)
+    bench.results["gap, NLB, 2 s client timeout"] = longest(hasty)
 
 
 def zone_out(bench: Bench) -> None:
