@@ -3,6 +3,7 @@
 import json
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import requests
@@ -34,9 +35,13 @@ def until(what: Callable[[], bool], limit_seconds: float = 120) -> None:
 
 def test_every_secret_changes_while_a_client_publishes_with_the_old_login(lab: Lab) -> None:
     old, running = lab.credentials(), processes(lab)
-    with connected(lab.amqp_address()[0], old) as channel:
+    with connected(lab.amqp_address()[0], old) as channel, ThreadPoolExecutor() as threads:
         publish(channel, "rotation", 10)
-        rotated = operations(lab, "rotate", "all", "--keep", "0", "--yes")
+        rotation = threads.submit(operations, lab, "rotate", "all", "--keep", "0", "--yes")
+        while not rotation.done():
+            channel.basic_publish("", "rotation", b"meanwhile", PERSISTENT, mandatory=True)
+            channel.connection.sleep(0.5)
+        rotated = rotation.result()
         assert rotated.returncode == 0, rotated.stdout + rotated.stderr
         new = lab.credentials()
         assert new.username != old.username
