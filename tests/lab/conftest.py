@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from rabbitmq_ec2.lab.paths import LabPaths
+from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab.deployed import PROJECT, Lab, copy_project, make
 
@@ -25,6 +26,15 @@ def lab() -> Iterator[Lab]:
         yield Lab(environment, paths, make("deploy"))
     finally:
         make("destroy")
+
+
+@pytest.fixture(scope="module")
+def redeployed_afterwards(lab):
+    """For modules that leave other settings deployed. A new lab is quicker than rolling back."""
+    yield
+    make("destroy")
+    lab.deploy_output = make("deploy")
+    lab.deployment = Deployment(lab.environment)
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab.deployed import Lab, wait_until_ready
 
-pytestmark = [pytest.mark.lab, pytest.mark.drill]
+pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.usefixtures("redeployed_afterwards")]
 
 MESSAGES = 300
 RESTORED = "/aws-backup-restore_2026-03-01T04-05-06Z"

@@ -13,7 +13,7 @@ from rabbitmq_ec2.operations.logs import Search, read
 from tests.lab.deployed import Lab, wait_until_ready
 from tests.lab.observers import Publisher, Serving
 
-pytestmark = [pytest.mark.lab, pytest.mark.drill]
+pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.usefixtures("redeployed_afterwards")]
 
 
 def change(file: Path, before: str, after: str) -> None:
