@@ -85,6 +85,12 @@ def test_an_alarm_begins_after_its_minutes_and_ends_with_the_first_good_one(aws:
     assert seen == ["OK", "OK", "ALARM", "ALARM", "OK"]
 
 
+def test_a_new_alarm_sees_data_from_the_minute_of_its_creation(aws, minutes):
+    minutes.now -= 1
+    aws.deploy("alarms", {"Errors": alarm("errors", "notBreaching", minutes=1)})
+    assert minutes.pass_one(errors=90)["errors"] == "ALARM"
+
+
 def test_silence_means_what_the_alarm_says(aws: EmulatedAws, minutes: Minutes) -> None:
     aws.deploy("alarms", {name: alarm(name, name) for name in ("breaching", "notBreaching", "missing", "ignore")})
     for _ in range(3):

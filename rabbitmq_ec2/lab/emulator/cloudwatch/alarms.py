@@ -43,8 +43,8 @@ def evaluate(backend: CloudWatchBackend, last: int, *, at_once: bool) -> None:
 def _evaluate(alarm: Alarm, recent: Recent, last: int, periods: int) -> None:
     """https://docs.aws.amazon.com/AmazonCloudWatch/latest/monitoring/alarms-and-missing-data.html"""
     minutes = range(last - periods + 1, last + 1)
-    if minutes[0] <= minute_of(alarm.configuration_updated_timestamp):
-        return  # too young
+    if alarm.treat_missing_data != "notBreaching" and minutes[0] <= minute_of(alarm.configuration_updated_timestamp):
+        return  # too young to judge missing data
     series = _series(alarm, recent)
     values = [series.get(minute) for minute in minutes]
     if alarm.treat_missing_data in (None, "missing", "ignore") and None in values:
