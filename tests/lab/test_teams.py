@@ -152,7 +152,8 @@ def test_drift_is_repaired_within_a_minute_and_logged(teams, lab):
     change("PUT", "permissions/shop/invoices", EVERYTHING)
     change("PUT", "vhosts/billing", {"description": "nobody"})
     change("DELETE", "queues/shop/dead-letter", None)
-    for path in ("users/orders", "queues/billing/due", "policies/billing/ttl", "vhost-limits/billing/max-connections"):
+    change("DELETE", f"users/{teams.secret('orders')['username']}", None)
+    for path in ("queues/billing/due", "policies/billing/ttl", "vhost-limits/billing/max-connections"):
         change("DELETE", path, None)
     until(lambda: state() == before, 60)
     until(lambda: "user invoices: updated password_hash, tags" in operations(lab, "logs").stdout)
