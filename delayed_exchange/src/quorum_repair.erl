@@ -2,6 +2,7 @@
 %%
 %% RabbitMQ records a quorum queue, starts its replicas and then triggers the first election. After a node loss or
 %% partition in between, the queue lacks replicas or a leader. Nothing retries, and the queue blocks every roll.
+%% An interrupted deletion looks the same: that queue returns empty, as it would after a broker restart.
 -module(quorum_repair).
 -behaviour(gen_server).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2, replica/1]).
@@ -20,12 +21,11 @@ init([]) -> {ok, #{}, ?EVERY}.
 handle_call(_, _, Failed) -> {reply, ok, Failed, ?EVERY}.
 handle_cast(_, Failed) -> {noreply, Failed, ?EVERY}.
 
-%% The state maps each incomplete queue to its failed checks. The replica IDs distinguish a queue that was declared again.
+%% The state maps each incomplete queue to its failed checks. The ID distinguishes a queue that was declared again.
 handle_info(timeout, Failed) ->
     Counts = [{Key, check(Queue, maps:get(Key, Failed, 0) + 1)}
-              || rabbit:is_serving(), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
-                 {Name, _} <- [amqqueue:get_pid(Queue)], is_blank(replica(Name)),
-                 Key <- [{Name, amqqueue:get_type_state(Queue)}]],
+              || Queue <- rabbit_amqqueue:list_local_quorum_queues(),
+                 {Name, _} <- [amqqueue:get_pid(Queue)], is_blank(replica(Name)), Key <- [{Name, id(Queue)}]],
     {noreply, maps:from_list(Counts), ?EVERY};
 handle_info(_, Failed) -> {noreply, Failed, ?EVERY}.
 
@@ -34,18 +34,34 @@ check(Queue, Count) ->
     try repair(Queue) catch _:_ -> ok end,  % such as an unreachable peer: the next check retries
     Count.
 
-%% Blank replicas could outvote one that holds messages. So all of them must be blank, or a leader must exist.
+%% Blank replicas could outvote one that holds messages. So all must be blank, or the others a working majority.
 repair(Queue) ->
     {Name, _} = amqqueue:get_pid(Queue),
     Replicas = [erpc:call(Node, ?MODULE, replica, [Name], ?TIMEOUT) || Node <- rabbit_queue_type:get_nodes(Queue)],
-    {ok, Queue} = rabbit_amqqueue:lookup(amqqueue:get_name(Queue)),
-    case {replica(Name), lists:all(fun is_blank/1, Replicas), lists:member(leader, Replicas)} of
-        {missing, AllBlank, HasLeader} when AllBlank; HasLeader -> rabbit_quorum_queue:recover(<<>>, [Queue]);
-        {empty, true, _} ->
+    Working = [State || State <- Replicas, State =:= leader orelse State =:= follower],
+    HasMajority = lists:member(leader, Working) andalso 2 * length(Working) > length(Replicas),
+    case rabbit:is_serving() andalso {replica(Name), lists:all(fun is_blank/1, Replicas)} of
+        {missing, AllBlank} when AllBlank; HasMajority -> rabbit_quorum_queue:recover(<<>>, [with_new_id(Queue)]);
+        {empty, true} ->
             logger:warning("Starting the first election of ~ts", [rabbit_misc:rs(amqqueue:get_name(Queue))]),
             ra:trigger_election({Name, node()}, ?TIMEOUT);
         _ -> ok
     end.
+
+%% Ra may still hold log entries of a deleted replica under the recorded ID. Fails if the queue was replaced meanwhile.
+with_new_id(Queue) ->
+    rabbit_amqqueue:update(amqqueue:get_name(Queue), fun(Current) ->
+        true = id(Current) =:= id(Queue),
+        {Name, _} = amqqueue:get_pid(Current),
+        case amqqueue:get_type_state(Current) of
+            #{nodes := #{} = Ids} = State ->
+                amqqueue:set_type_state(Current, State#{nodes := Ids#{node() := ra:new_uid(atom_to_binary(Name))}});
+            _ -> Current
+        end
+    end).
+
+%% Recorded only with the feature flag track_qq_members_uids.
+id(Queue) -> case amqqueue:get_type_state(Queue) of #{nodes := #{node() := Id}} -> Id; _ -> undefined end.
 
 %% This node's replica: `missing` (it has no files either), `stopped`, `empty`, or its Raft state.
 replica(Name) ->

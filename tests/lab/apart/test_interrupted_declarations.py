@@ -18,7 +18,8 @@ INCOMPLETE = {
     "no-election": "empty, empty, empty",
     "partitioned": "intact, intact, missing",
 }
-QUEUES = INCOMPLETE | {"last-copy": "stopped, missing, missing"}
+LAST_COPIES = {"stopped": "stopped, missing, missing", "running": "intact, missing, missing"}
+QUEUES = INCOMPLETE | LAST_COPIES
 
 DAMAGE = """
 Damage = fun(Name, States) ->
@@ -31,15 +32,11 @@ Damage = fun(Name, States) ->
                || {Id, empty} <- Replicas],
     [ok = ra:stop_server(quorum_queues, Id) || {Id, stopped} <- Replicas],
     [ok = ra:force_delete_server(quorum_queues, Id) || {Id, S} <- Replicas, lists:member(S, [missing, empty])],
-    #{nodes := Old} = State = amqqueue:get_type_state(Queue),
-    New = maps:from_list([{Node, ra:new_uid(Name)} || {{_, Node}, S} <- Replicas, lists:member(S, [missing, empty])]),
-    rabbit_amqqueue:update(amqqueue:get_name(Queue),
-                           fun(Q) -> amqqueue:set_type_state(Q, State#{nodes := maps:merge(Old, New)}) end),
     [ok = ra:start_server(quorum_queues, Config#{uid := UId, log_init_args := #{uid => UId}})
-     || {ok, #{id := {_, Node}} = Config} <- Configs, UId <- [maps:get(Node, New)]]
+     || {ok, Config} <- Configs, UId <- [ra:new_uid(Name)]]
 end,
 """
-"""Deleted replicas get new IDs, because Ra still holds the old ones' log entries in memory."""
+"""Empty replicas get new IDs, because Ra still holds the old ones' log entries in memory."""
 
 
 def states(brokers, name):
@@ -52,13 +49,13 @@ def brokers(tmp_path_factory):
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=3, cluster=6) as brokers:
         with brokers.channel() as channel:
             for name in QUEUES:
-                channel.queue_declare(name, durable=True)
+                channel.queue_declare(name, durable=True, arguments={"x-queue-leader-locator": "client-local"})
                 channel.basic_publish("", name, b"before")
         brokers.evaluate(DAMAGE + ", ".join(f'Damage(<<"{name}">>, [{how}])' for name, how in QUEUES.items()) + ".")
         deadline = time.monotonic() + 150
         while time.monotonic() < deadline and any(states(brokers, name) != HEALTHY for name in INCOMPLETE):
             time.sleep(2)
-        time.sleep(12)  # one more check, in which `last-copy` must stay untouched
+        time.sleep(12)  # one more check, in which the last copies must stay untouched
         yield brokers
 
 
@@ -70,5 +67,6 @@ def test_an_incomplete_queue_gets_its_replicas_and_a_leader(brokers, name):
         assert channel.basic_get(name, auto_ack=True)[2] == (b"before" if name == "partitioned" else b"after")
 
 
-def test_blank_replicas_never_outvote_one_that_holds_messages(brokers):
-    assert states(brokers, "last-copy") == ["noproc"] * 3
+@pytest.mark.parametrize("name", LAST_COPIES)
+def test_blank_replicas_never_outvote_one_that_holds_messages(brokers, name):
+    assert states(brokers, name) == ["leader" if name == "running" else "noproc", "noproc", "noproc"]
