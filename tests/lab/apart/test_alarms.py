@@ -164,12 +164,11 @@ def break_off_rotation(lab: Lab, name: str) -> None:
     rotation.order(version)
 
 
-def rotate_too_early(lab: Lab, name: str) -> None:
-    """What the first rotation replaced is still valid: the function refuses the second one."""
+def rotate(lab: Lab, name: str) -> None:
+    """The replaced value stays valid, so the function refuses the next rotation."""
     client, secret = lab.deployment.aws.secrets, f"{lab.environment.cluster_name}/{name}"
     version = client.rotate_secret(SecretId=secret)["VersionId"]
     until(lambda: client.get_secret_value(SecretId=secret)["VersionId"] == version)
-    client.rotate_secret(SecretId=secret)
 
 
 def fail_backups(lab):
@@ -195,8 +194,7 @@ def set_back_the_last_whole_state(lab: Lab, hosts: list[Host]) -> None:
 def test_every_alarm_goes_off_by_its_cause_and_tells_somebody_once(alarmed: Lab) -> None:
     lab, watch = alarmed, Watch(alarmed)
     a, b, c = (lab.host(str(node.instance_id)) for node in read_nodes(lab.deployment))
-    break_off_rotation(lab, "administrator")
-    rotate_too_early(lab, "monitoring")
+    rotate(lab, "monitoring")
     leave_little(b, c, lab)
     fail_backups(lab)
     [leader] = [queue["leader"] for queue in lab.broker().queues() if queue["name"] == "orphan"]
@@ -204,6 +202,8 @@ def test_every_alarm_goes_off_by_its_cause_and_tells_somebody_once(alarmed: Lab)
     last = by_node.pop(leader)  # were it the first, the two others would elect another one
     members = [*list(by_node.values())[:1], last]
     tell_members(lab, "stop_server", members)
+    break_off_rotation(lab, "administrator")
+    lab.deployment.aws.secrets.rotate_secret(SecretId=f"{CLUSTER}/monitoring")  # last: its alarm lasts one minute
     reserves = ("full-queue", "held-messages", "delayed-messages-late", "local-disk", "memory", "file-handles")
     common = ("outage", "slow-storage", "failed-rotation", "stale-backup")
     watch.until(
