@@ -228,6 +228,7 @@ def exec_(context: typer.Context, env: Env = "local") -> None:
         "AWS_ACCESS_KEY_ID": OPERATOR,
         "AWS_SECRET_ACCESS_KEY": OPERATOR,
         "RABBITMQ_EC2_LAB": paths.name,
+        "RABBITMQ_EC2_LAB_PROJECT": str(Path.cwd()),
         "AWS_REGION": paths.region,
         "AWS_DEFAULT_REGION": paths.region,
     }

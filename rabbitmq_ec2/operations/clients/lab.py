@@ -26,10 +26,11 @@ class Lab:
                 "Choose a drill that runs anywhere (`drill` lists them), or an environment with an aws_endpoint.",
                 ExitCode.BAD_INPUT,
             )
-        lab = self._environment.name
+        lab, python = self._environment.name, [sys.executable]
         if lab.startswith(PREFIX):  # a construct's cluster, in the lab that `lab exec` names
             lab = os.environ.get("RABBITMQ_EC2_LAB", "local")
-        return [sys.executable, "-m", "rabbitmq_ec2.lab", *name.split(), "--env", lab, *arguments]
+            python = ["env", f"--chdir={os.environ.get('RABBITMQ_EC2_LAB_PROJECT', '.')}", *python]
+        return [*python, "-m", "rabbitmq_ec2.lab", *name.split(), "--env", lab, *arguments]
 
     def fault(self, name: str, *arguments: str) -> None:
         """`python -m lab fault NAME ARGUMENTS`, to its end. Raises OperationError with its words when it fails."""
