@@ -13,5 +13,6 @@ init([]) ->
     Manager = #{id => manager, start => {delayed_exchange_manager, start_link, []}, shutdown => 10000},
     Sweeper = #{id => sweeper, start => {delayed_exchange_sweeper, start_link, []}},
     Failover = #{id => failover, start => {quorum_failover, start_link, []}},
+    Backoff = #{id => backoff, start => {quorum_backoff, start_link, []}},
     Repair = #{id => repair, start => {quorum_repair, start_link, []}},
-    {ok, {#{intensity => 10, period => 1}, [Manager, Sweeper, Failover, Repair]}}.
+    {ok, {#{intensity => 10, period => 1}, [Manager, Sweeper, Failover, Backoff, Repair]}}.

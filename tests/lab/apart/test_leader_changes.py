@@ -25,6 +25,21 @@ end)().
 """
 """With Ra's own detector suspended, only the plugin can start an election before the connection times out."""
 
+STALE_CANDIDATE = """
+Name = '%2F_livelock',
+ok = sys:suspend(Name),
+{ok, _, Leader} = ra:process_command({Name, b3@localhost}, rabbit_fifo:make_garbage_collection()),
+ok = sys:suspend(Leader),
+Discard = fun Next() -> receive _ -> Next() after 200 -> ok end end,
+sys:replace_state(Name, fun({follower, Data}) -> Discard(), {candidate, Data} end),
+ets:update_element(ra_state, Name, {2, candidate}),
+gen_statem:cast(Name, election_timeout),
+ok = sys:resume(Name),
+Elected = fun(_) -> timer:sleep(1000), maps:get(state, ra:key_metrics({Name, b2@localhost})) =:= leader end,
+try lists:any(Elected, lists:seq(1, 40)) after sys:resume(Leader) end.
+"""
+"""The first broker stands with an incomplete log, the third is too slow to vote, and the second still follows it."""
+
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
@@ -56,6 +71,16 @@ def test_a_draining_node_transfers_its_leaders_to_both_peers(brokers, queues):
         "b1@localhost",
         "b2@localhost",
     }
+
+
+def test_a_candidate_that_cannot_win_gives_way(brokers):
+    with brokers.channel(3) as channel:
+        channel.queue_declare("livelock", durable=True, arguments={"x-queue-leader-locator": "client-local"})
+        channel.basic_publish("", "livelock", b"kept")
+    assert brokers.evaluate(STALE_CANDIDATE) == "true"
+    with brokers.channel(1) as channel:
+        assert channel.basic_get("livelock", auto_ack=True)[2] == b"kept"
+        channel.queue_delete("livelock")
 
 
 def test_a_silent_nodes_queues_elect_leaders_and_its_replicas_recover(brokers, queues):
