@@ -1,4 +1,4 @@
-"""Clients come in: this node runs in a majority, and its queues answer.
+"""Clients come in: this node runs in a majority. A queue without a leader delays only its own clients.
 
 Whether the whole cluster is well does not matter here. A zone may be out for hours, and what replaces another node in
 the meantime has to serve. It only decides who may leave next: that is the last step's affair.
@@ -6,7 +6,7 @@ the meantime has to serve. It only decides who may leave next: that is the last 
 
 from __future__ import annotations
 
-from rabbitmq_ec2.node.cluster.whole import no_majority, queues_without_leader
+from rabbitmq_ec2.node.cluster.whole import no_majority
 from rabbitmq_ec2.node.errors import NotYet, Unreachable
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.steps import marker
@@ -40,9 +40,6 @@ def serving(boot: Attempt) -> None:
 def missing(host: Host) -> str | None:
     """None once clients find a node that works, else what it lacks."""
     try:
-        broker = host.broker("administrator")
-        return no_majority(host.cluster.node_names, broker.running_nodes()) or queues_without_leader(
-            broker.quorum_queues(), host.member
-        )
+        return no_majority(host.cluster.node_names, host.broker("administrator").running_nodes())
     except Unreachable as error:
         return str(error)

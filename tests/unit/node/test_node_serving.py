@@ -37,15 +37,13 @@ def test_alone_it_does_not_serve(world: World, started: Attempt) -> None:
 MEMBERS = [f"rabbit@{node}" for node in (NODE, *PEERS)]
 
 
-@pytest.mark.parametrize(("members", "online", "waits"), [(3, 2, True), (3, 1, False), (3, 0, False), (1, 1, True)])
-def test_a_queue_that_could_have_a_leader_has_one_first(
-    members: int, online: int, waits: bool, world: World, started: Attempt
-) -> None:
-    queue = {"name": "orders", "vhost": "/", "type": "quorum", "members": MEMBERS[:members], "online": MEMBERS[:online]}
+def test_a_queue_without_a_leader_delays_the_next_node_but_no_clients(world, started):
+    queue = {"name": "orders", "vhost": "/", "type": "quorum", "members": MEMBERS, "online": MEMBERS}
     world.loopback.on("GET /api/queues", [queue])
-    world.clock.later(30, lambda: world.loopback.on("GET /api/queues", [{**queue, "leader": MEMBERS[0]}]))
-    run(started, "ownership", "storage", "serving")
-    assert (world.clock.passed >= 30) == waits
+    with pytest.raises(NotYet, match="orders"):
+        run(started, "ownership", "storage", "serving", "ready")
+    assert world.hook_calls()[0] == "complete_lifecycle_action launch"
+    assert (ME, "SUCCESS") not in world.signals()
 
 
 def test_a_service_that_is_stopped_during_a_long_wait_is_started_by_the_next_attempt(
