@@ -8,7 +8,7 @@
              delayed_exchange_topic, delayed_exchange_worker, message_backup_api, message_backup_export,
              message_backup_import, message_backup_reader, quorum_compat, quorum_compat_consumers,
              quorum_compat_lease, quorum_compat_overflow, quorum_compat_queue, quorum_compat_tx, quorum_failover,
-             quorum_backoff, quorum_recovery, quorum_repair]},
+             quorum_backoff, quorum_recovery, quorum_repair, quorum_status_api]},
   {registered, [delayed_exchange_manager, delayed_exchange_sweeper, quorum_failover, quorum_backoff, quorum_repair]},
   {applications, [kernel, stdlib, rabbit_common, rabbit]},
   {mod, {delayed_exchange_app, []}},

@@ -149,7 +149,13 @@ class Broker:
 
         RabbitMQ before 3.13.7 cannot be asked so, and answers as if there were none.
         """
-        path = f"/api/queues/quorum/{quoted(vhost)}/{quoted(name)}/status"
+        return self._optional_list(f"/api/queues/quorum/{quoted(vhost)}/{quoted(name)}/status")
+
+    def quorum_statuses(self) -> dict[tuple[str, str], list[dict[str, Any]]]:
+        """The members' states and log indexes of all queues, by virtual host and name. Empty without our plugin."""
+        return {(item["vhost"], item["name"]): item["members"] for item in self._optional_list("/api/quorum-status")}
+
+    def _optional_list(self, path: str) -> list[dict[str, Any]]:
         answer = self._request("GET", path, timeout=10)
         if answer.status == 404:
             return []

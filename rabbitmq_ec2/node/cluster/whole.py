@@ -98,12 +98,12 @@ class CatchUp:
         All queues get their mark in the first call. A busy queue's followers always trail a fresh mark, so marking
         them in turn would take one call per queue.
         """
-        first = None
+        first, statuses = None, broker.quorum_statuses()
         for queue in queues:
             key = (queue.vhost, queue.name)
             if key in self._passed or (first and key in self._marks):
                 continue
-            if reason := self._reason(key, broker.quorum_status(*key)):
+            if reason := self._reason(key, statuses.get(key) or broker.quorum_status(*key)):
                 first = first or reason
             else:
                 self._passed.add(key)

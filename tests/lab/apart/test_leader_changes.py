@@ -1,12 +1,15 @@
 """Leader transfer, early elections and concurrent recovery, on three plain brokers."""
 
+from operator import itemgetter
+
 import pytest
+import requests
 
 from rabbitmq_ec2.lab.images.debian import DEBIAN
 from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.drain.hand_over import TRANSFER_LEADERS
-from tests.lab.apart.brokers import plain_brokers
+from tests.lab.apart.brokers import API, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -71,6 +74,26 @@ def test_a_draining_node_transfers_its_leaders_to_both_peers(brokers, queues):
         "b1@localhost",
         "b2@localhost",
     }
+
+
+def test_the_status_of_all_queues_matches_rabbitmqs_own(brokers, queues):
+    stopped = f"{{'%2F_{queues[0]}', node()}}"
+    brokers.evaluate(f"ok = ra:stop_server(quorum_queues, {stopped}).", 2)
+    found = {item["name"]: item["members"] for item in brokers.api("GET", "quorum-status") if item["vhost"] == "/"}
+    expected = {name: brokers.api("GET", f"queues/quorum/%2F/{name}/status") for name in queues[1:]}
+    brokers.evaluate(f"ok = ra:restart_server(quorum_queues, {stopped}).", 2)
+    assert sorted(member["Raft State"] for member in found.pop(queues[0])) == ["follower", "leader", "noproc"]
+    fields = itemgetter("Node Name", "Raft State", "Last Log Index", "Commit Index", "Snapshot Index")
+    assert {name: sorted(map(fields, members)) for name, members in found.items()} == {
+        name: sorted(map(fields, members)) for name, members in expected.items()
+    }
+
+
+def test_the_status_of_all_queues_needs_a_monitoring_user(brokers):
+    brokers.api("PUT", "users/team", {"password": "team", "tags": "management"})
+    address = f"http://127.0.0.1:{brokers.port(API)}/api/quorum-status"
+    assert requests.get(address, timeout=10).status_code == 401
+    assert requests.get(address, auth=("team", "team"), timeout=10).status_code == 401
 
 
 def test_a_candidate_that_cannot_win_gives_way(brokers):

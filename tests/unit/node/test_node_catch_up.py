@@ -26,6 +26,7 @@ def stands(world: World, queue: QuorumQueue, leader: int, *followers: Any, commi
 
 @pytest.fixture
 def broker(world: World) -> Broker:
+    world.loopback.on("GET /api/quorum-status", status=404)  # as without the plugin
     return world.boot().host.broker()
 
 
@@ -104,3 +105,17 @@ def test_any_number_of_busy_queues_passes_in_the_second_call(world, broker):
         for queue in queues:
             stands(world, queue, index, index, index - 5)
         assert mine.behind(broker, queues) == expected
+
+
+def test_the_plugin_answers_for_all_queues_and_only_a_newer_one_is_asked_for(world, broker):
+    queues = [QuorumQueue(f"q{number}", "/", NAMES[0], NAMES, NAMES) for number in range(40)]
+    members = [member(NAMES[0], 10, 10, "leader"), member(NAMES[1], 10), member(NAMES[2], 10)]
+    statuses = [{"vhost": "/", "name": queue.name, "members": members} for queue in queues]
+    statuses.append({"vhost": "shop", "name": "orders", "members": members})
+    world.loopback.on("GET /api/quorum-status", statuses)
+    stands(world, ORDERS, 10, 10, 7)
+    world.loopback.calls.clear()
+    assert CatchUp().behind(broker, [*queues, ORDERS]) == f"quorum queue orders: {NAMES[2]} is 3 log entries behind"
+    assert world.loopback.calls == ["GET /api/quorum-status", "GET /api/queues/quorum/%2F/orders/status"]
+    members[1]["Last Log Index"] = None
+    assert CatchUp().behind(broker, queues) == f"quorum queue q0: {NAMES[1]} is 10 log entries behind"

@@ -31,6 +31,7 @@ class Cluster:
         self.host = world.boot().host
         loopback = world.loopback
         loopback.on("GET /api/queues", lambda: self.queues)
+        loopback.on("GET /api/quorum-status", status=404)
         loopback.on("GET /api/nodes", lambda: [{"name": name, "running": up} for name, up in self.running.items()])
         for number in range(6):
             loopback.on(f"GET /api/queues/quorum/%2F/q{number}/status", lambda: self.status)

@@ -234,6 +234,7 @@ class World:
         self.loopback.on("GET /api/nodes", nodes)
         self.loopback.on("GET /api/overview", {"exchange_types": [{"name": "direct"}, {"name": "x-delayed-message"}]})
         self.loopback.on("GET /api/queues", [])
+        self.loopback.on("GET /api/quorum-status", status=404)
         for check in (WITHOUT_LEADER, WITHOUT_MEMBER):
             self.loopback.on(f"GET /api/{check}", {"status": "ok"})
         self.loopback.on("GET /api/feature-flags", [])
