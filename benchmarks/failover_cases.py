@@ -22,6 +22,17 @@ from rabbitmq_ec2.operations.maintenance.replace import end, wait_until_replaced
 STRESS_SECONDS = 60
 DECLARE_AFTER_SECONDS = 10
 
+PHASES = {
+    "host boot and install": "Starting rabbitmq-server.service",
+    "Erlang and metadata store": "'quorum_queues' running pre init",
+    "scan of the queues": "initialised for system quorum_queues",
+    "write-ahead log": "'quorum_queues' server recovery strategy",
+    "cluster join": "boot step core_initialized",
+    "replicas and plugins": "Server startup complete",
+    "readiness checks": "step ready done",
+}
+"""The phases of a node's recovery, each with the journal line that ends it."""
+
 
 def roll(bench: Bench, *, drains: bool) -> None:
     """One step of a roll, including the rebalancing of leaders that ends it."""
@@ -85,11 +96,23 @@ def many_queues(bench: Bench) -> None:
     growth, lost = Growth(cluster.deployment), cluster.names[0]
     for count in (10, 1000):
         growth.have_queues(count)
-        instance, began = cluster.instances()[lost], time.monotonic()
+        instance, began = cluster.instances()[lost], time.time()
         bench.cut_power([lost])
         wait_until_replaced(cluster.deployment, lost, instance, say, LIMIT_SECONDS)
-        seconds.append(time.monotonic() - began)
+        seconds.append(time.time() - began)
+        phases = _phases(Host.load(cluster.instances()[lost], bench.paths), began)
+        bench.results.update({f"{count:,}: {phase}": duration for phase, duration in phases.items()})
     bench.results.update({"recovery, 10": seconds[0], "recovery, 1,000": seconds[1], "ratio": seconds[1] / seconds[0]})
+
+
+def _phases(host: Host, began: float) -> dict[str, float]:
+    """Seconds by phase. If a version does not log a phase's end, that phase counts toward the next."""
+    units = ["--unit=rabbitmq-server", "--unit=rabbitmq-node-boot"]
+    lines, seconds = host.run(["journalctl", "--output=short-unix", *units]).stdout.splitlines(), {}
+    for phase, last_line in PHASES.items():
+        if ended := next((float(line.split()[0]) for line in lines if last_line in line), None):
+            seconds[phase], began = ended - began, ended
+    return seconds
 
 
 def false_failovers(bench: Bench, stress: Callable[[Bench], None]) -> None:
