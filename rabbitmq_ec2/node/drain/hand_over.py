@@ -18,7 +18,9 @@ Peers = [{erpc:call(Node, rabbit_fifo, version, [], 5000), Node}
          || Node <- rabbit_maintenance:primary_replica_transfer_candidate_nodes()],
 Deadline = erlang:monotonic_time(second) + 45,
 Await = fun
-    Await(Leader, 0) -> ra:stop_server(quorum_queues, Leader);
+    Await(Leader, 0) ->
+        maps:get(state, ra:key_metrics(Leader)) =:= await_condition
+            andalso gen_statem:send_request(Leader, await_condition_timeout);
     Await({Name, _} = Leader, Tries) ->
         timer:sleep(20),
         lists:member(ra_leaderboard:lookup_leader(Name), [Leader, undefined]) andalso Await(Leader, Tries - 1)
@@ -34,8 +36,8 @@ rabbit_amqqueue:list_local_leaders()).
 """
 """RabbitMQ's drain stops all leaders at once. The elections then wait for each other's fsyncs and can split the vote.
 
-This transfers one at a time. It stops a leader whose transfer hangs, which Ra would leave for 30 s. During an upgrade
-it chooses an old node, because replicas do not vote for a newer one.
+This transfers one at a time. A leader whose transfer hangs resumes after a second, where Ra would wait for 30. Stopping
+it would stall this node's consumers. During an upgrade it chooses an old node: replicas do not vote for a newer one.
 """
 
 

@@ -43,6 +43,27 @@ try lists:any(Elected, lists:seq(1, 40)) after sys:resume(Leader) end.
 """
 """The first broker stands with an incomplete log, the third is too slow to vote, and the second still follows it."""
 
+SLOW_VOTES = """
+Slow = fun(_, {in, {'$gen_call', _, _}}, _) -> timer:sleep(2000); (_, _, _) -> ok end,
+Stores = [{ra_log_meta, Node} || Node <- [b1@localhost, b2@localhost]],
+[ok = sys:install(Store, {slow, Slow, ok}) || Store <- Stores],
+Old = {'%2F_slow', b3@localhost},
+ok = ra:stop_server(quorum_queues, Old),
+Leads = fun(Node) -> maps:get(state, ra:key_metrics({'%2F_slow', Node})) =:= leader end,
+Elected = fun(_) -> timer:sleep(1000), lists:any(Leads, [b1@localhost, b2@localhost]) end,
+try lists:any(Elected, lists:seq(1, 40))
+after [sys:remove(Store, slow, 15000) || Store <- Stores], ra:restart_server(quorum_queues, Old) end.
+"""
+"""A vote is two syncs. At 2 s each, it takes longer than Ra waits for the answer."""
+
+HANGING_TRANSFER = f"""
+Followers = [{{'%2F_hanging', Node}} || Node <- nodes()],
+lists:foreach(fun sys:suspend/1, Followers),
+{TRANSFER_LEADERS.strip().removesuffix(".")},
+timer:sleep(200),
+try maps:get(state, ra:key_metrics({{'%2F_hanging', node()}})) after lists:foreach(fun sys:resume/1, Followers) end.
+"""
+
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
@@ -96,14 +117,20 @@ def test_the_status_of_all_queues_needs_a_monitoring_user(brokers):
     assert requests.get(address, auth=("team", "team"), timeout=10).status_code == 401
 
 
-def test_a_candidate_that_cannot_win_gives_way(brokers):
+@pytest.mark.parametrize(
+    ("queue", "fault", "outcome"),
+    [("livelock", STALE_CANDIDATE, "true"), ("slow", SLOW_VOTES, "true"), ("hanging", HANGING_TRANSFER, "leader")],
+    ids=["a candidate that cannot win", "slow voters", "a transfer that hangs"],
+)
+def test_a_queue_ends_up_with_a_leader(brokers, queue, fault, outcome):
     with brokers.channel(3) as channel:
-        channel.queue_declare("livelock", durable=True, arguments={"x-queue-leader-locator": "client-local"})
-        channel.basic_publish("", "livelock", b"kept")
-    assert brokers.evaluate(STALE_CANDIDATE) == "true"
+        channel.queue_declare(queue, durable=True, arguments={"x-queue-leader-locator": "client-local"})
+        channel.basic_publish("", queue, b"kept")
+    found = brokers.evaluate(fault, 3 if queue == "hanging" else 1)
     with brokers.channel(1) as channel:
-        assert channel.basic_get("livelock", auto_ack=True)[2] == b"kept"
-        channel.queue_delete("livelock")
+        assert channel.basic_get(queue, auto_ack=True)[2] == b"kept"
+        channel.queue_delete(queue)
+    assert found == outcome
 
 
 def test_a_silent_nodes_queues_elect_leaders_and_its_replicas_recover(brokers, queues):
