@@ -3,7 +3,7 @@
     python -m benchmarks.failover a2d473c [--rounds 3] [--case lose-one --case jitter]
 
 Each round deploys both sides in turn, in a new lab. The lab and the measuring clients always come from this tree.
-Without a commit, it measures the lab that is already deployed. All cases take about 15 minutes per side and round.
+Without a commit, it measures the lab that is already deployed. All cases take about 20 minutes per side and round.
 """
 
 import argparse
