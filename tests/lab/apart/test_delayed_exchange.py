@@ -306,14 +306,14 @@ def test_no_policy_of_a_team_touches_waiting_messages(broker: Brokers, channel: 
     try:
         channel.exchange_declare(name, "x-delayed-message", arguments={"x-delayed-type": "direct"})
         for number in range(20):
-            publish(channel, name, str(number), 4000)
+            publish(channel, name, str(number), 10_000)
         time.sleep(2)
         broker.api("DELETE", "policies/%2F/team")
         for policy in operator_policies(Queues(10, 1000, 2)):
             broker.api("DELETE", f"operator-policies/%2F/{policy}")
         channel.queue_declare(name)
         channel.queue_bind(name, name, "k")
-        assert len(bodies(channel, name, 20)) == 20
+        assert len(bodies(channel, name, 20, patience=15)) == 20
     finally:
         for kind in ("operator-policies", "policies"):
             for found in broker.api("GET", kind):
