@@ -25,6 +25,16 @@ def no_majority(nodes: Iterable[str], running: Mapping[str, bool]) -> str | None
     return None if 2 * count > len(wanted) else f"{count} of {len(wanted)} nodes running: no majority"
 
 
+def queues_without_leader(queues: Iterable[QuorumQueue], member: str) -> str | None:
+    """Whether every queue with a member on this RabbitMQ node has a leader, if most of its members are online."""
+    found = sorted(
+        queue.name
+        for queue in queues
+        if member in queue.members and not queue.leader and 2 * len(set(queue.online)) > len(queue.members)
+    )
+    return f"quorum queues without a leader: {named(found)}" if found else None
+
+
 def missing_nodes(nodes: Iterable[str], running: Mapping[str, bool]) -> str | None:
     """Whether exactly these nodes are members, and run. `running` is by RabbitMQ's own names."""
     wanted = {f"rabbit@{node}" for node in nodes}
