@@ -94,6 +94,7 @@ def many_queues(bench: Bench) -> None:
     """Time from a power cut until the replacement is ready, by the number of idle queues. Leaves the queues behind."""
     cluster, seconds = bench.cluster, []
     growth, lost = Growth(cluster.deployment), cluster.names[0]
+    cluster.stop_watching()  # listing 1,000 queues on every broker takes CPU from the recovery
     for count in (10, 1000):
         growth.have_queues(count)
         instance, began = cluster.instances()[lost], time.time()

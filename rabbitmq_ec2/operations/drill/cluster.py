@@ -81,6 +81,10 @@ class WatchedCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.stop_watching()
+
+    def stop_watching(self) -> None:
+        """Stop all polling and child processes. Only `ask_aws` and `instances` still update the view."""
         self._stop.set()
         for child in self._children:
             child.terminate()
