@@ -64,6 +64,18 @@ timer:sleep(200),
 try maps:get(state, ra:key_metrics({{'%2F_hanging', node()}})) after lists:foreach(fun sys:resume/1, Followers) end.
 """
 
+OVERTAKEN_TRANSFER = f"""
+Old = {{'%2F_overtaken', node()}},
+spawn(fun Wait() ->
+    case ra:key_metrics(Old) of
+        #{{state := await_condition, term := T}} ->
+            gen_statem:call(Old, {{pre_vote_rpc, 1, 0, T + 1, make_ref(), {{'%2F_overtaken', b1@localhost}}, 0, 0}});
+        _ -> timer:sleep(10), Wait()
+    end
+end),
+{HANGING_TRANSFER.replace("hanging", "overtaken")}"""
+"""During the transfer, the old leader learns of a term that it did not win."""
+
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
@@ -119,14 +131,18 @@ def test_the_status_of_all_queues_needs_a_monitoring_user(brokers):
 
 @pytest.mark.parametrize(
     ("queue", "fault", "outcome"),
-    [("livelock", STALE_CANDIDATE, "true"), ("slow", SLOW_VOTES, "true"), ("hanging", HANGING_TRANSFER, "leader")],
-    ids=["a candidate that cannot win", "slow voters", "a transfer that hangs"],
+    [
+        pytest.param("livelock", STALE_CANDIDATE, "true", id="a candidate that cannot win"),
+        pytest.param("slow", SLOW_VOTES, "true", id="slow voters"),
+        pytest.param("hanging", HANGING_TRANSFER, "leader", id="a transfer that hangs"),
+        pytest.param("overtaken", OVERTAKEN_TRANSFER, "follower", id="a transfer that a later term overtakes"),
+    ],
 )
 def test_a_queue_ends_up_with_a_leader(brokers, queue, fault, outcome):
     with brokers.channel(3) as channel:
         channel.queue_declare(queue, durable=True, arguments={"x-queue-leader-locator": "client-local"})
         channel.basic_publish("", queue, b"kept")
-    found = brokers.evaluate(fault, 3 if queue == "hanging" else 1)
+    found = brokers.evaluate(fault, 1 if outcome == "true" else 3)
     with brokers.channel(1) as channel:
         assert channel.basic_get(queue, auto_ack=True)[2] == b"kept"
         channel.queue_delete(queue)
