@@ -42,13 +42,14 @@ check(Name, Term, {First, _}) ->
 
 %% The request duplicates the candidate's own. Ra counts votes, not voters, so a duplicate answer is safe only where
 %% one peer makes the majority.
-ask_again(Candidate) ->
+ask_again({Name, _} = Candidate) ->
+    Pid = whereis(Name),  % a late answer must not reach a redeclared queue of the same name
     {ok, #{current_term := Term, cluster := Members, log := Log}, _} = ra:member_overview(Candidate, ?PATIENCE),
     true = map_size(Members) =< 3,
     #{last_index := LastIndex, last_term := LastTerm} = Log,
     Request = {request_vote_rpc, Term, Candidate, LastIndex, LastTerm},
     Ask = fun(Voter) ->
-              try gen_statem:cast(Candidate, gen_statem:call(Voter, Request, ?PATIENCE)) catch exit:_ -> ok end
+              try gen_statem:cast(Pid, gen_statem:call(Voter, Request, ?PATIENCE)) catch exit:_ -> ok end
           end,
     %% This runs in the candidate's process, which handles nothing meanwhile, and leaves its state unchanged.
     Hold = fun(State) ->
@@ -57,7 +58,7 @@ ask_again(Candidate) ->
                receive {timeout, _, state_timeout} = Timer -> self() ! Timer after 0 -> ok end,  % behind the answer
                State
            end,
-    sys:replace_state(Candidate, Hold, 2 * ?PATIENCE).
+    sys:replace_state(Pid, Hold, 2 * ?PATIENCE).
 
 wait(Term, Askers) ->
     {messages, Messages} = process_info(self(), messages),
