@@ -9,11 +9,18 @@ import pytest
 import requests
 
 from rabbitmq_ec2.operations.clients.deployment import Credentials
+from rabbitmq_ec2.operations.maintenance.replace import wait_until_safe
 from tests.lab.amqp_client import PERSISTENT, connected, publish
 from tests.lab.deployed import Lab
 from tests.lab.test_identity import operations
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
+
+
+@pytest.fixture(autouse=True)
+def healthy(lab):
+    """`rotate` refuses while an alarm is on, and alarms outlast the node that an earlier test lost."""
+    wait_until_safe(lab.deployment, print, limit=300)
 
 
 def is_accepted(lab: Lab, login: Credentials) -> bool:
