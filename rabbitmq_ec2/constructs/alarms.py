@@ -40,6 +40,9 @@ FULL_PERCENT = 80
 DELAYED_LATE_SECONDS = 60
 """After the loss of a node delayed messages have come 30 s late at most."""
 
+LEADER_CHANGE_MINUTES = 2
+"""Only a queue's leader reports it. A sample during a leader change reads 0, which must not clear an alarm."""
+
 MEMORY_PERCENT = 90
 """Of the high watermark. At 100 % all publishers are blocked."""
 
@@ -77,10 +80,12 @@ class Alarms:
         minutes: int,
         no_data: cloudwatch.TreatMissingData,
         section: str | None = None,
+        spare_minutes: int = 0,
     ) -> cloudwatch.Alarm:
         """An alarm on a metric that has been beyond its limit for so many minutes. It tells nobody yet.
 
         `section`: of the runbook, where it has another name than the alarm.
+        `spare_minutes`: how many minutes in between may be within the limit (an M out of N alarm).
         """
         return cloudwatch.Alarm(
             self._scope,
@@ -90,7 +95,7 @@ class Alarms:
             alarm_description=_described(summary, section or name),
             threshold=limit,
             comparison_operator=COMPARISONS[sign],
-            evaluation_periods=minutes,
+            evaluation_periods=minutes + spare_minutes,
             datapoints_to_alarm=minutes,
             treat_missing_data=no_data,
         )
@@ -285,16 +290,19 @@ def _reserves(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]
             "full-queue",
             f"A queue is above {FULL_PERCENT}% of its limit. When full, it rejects publishes.",
             measures.cluster(names.FULLEST_QUEUE), ">", FULL_PERCENT, minutes=5, no_data=SILENCE_IS_FINE,
+            spare_minutes=LEADER_CHANGE_MINUTES,
         ),
         alarms.on(
             "held-messages",
             "Dead-lettered or unroutable messages need attention.",
             measures.cluster(names.HELD), ">", 0, minutes=15, no_data=SILENCE_IS_FINE,
+            spare_minutes=LEADER_CHANGE_MINUTES,
         ),
         alarms.on(
             "delayed-messages-late",
             f"Delayed messages are more than {DELAYED_LATE_SECONDS:.0f} s late.",
             measures.cluster(names.DELAYED_LATE), ">", DELAYED_LATE_SECONDS, minutes=10, no_data=SILENCE_IS_FINE,
+            spare_minutes=LEADER_CHANGE_MINUTES,
         ),
         alarms.on(
             "file-handles",

@@ -123,6 +123,12 @@ def test_healthy_nodes_are_counted(name: str, threshold: int, minutes: int, synt
     assert {dimension["Name"] for dimension in alarm["Dimensions"]} == {"LoadBalancer", "TargetGroup"}
 
 
+@pytest.mark.parametrize(("name", "minutes"), [("full-queue", 5), ("held-messages", 15), ("delayed-messages-late", 10)])
+def test_a_leader_change_does_not_clear_an_alarm_on_queues(name, minutes, synthesis):
+    alarm = alarms(synthesis)[name]
+    assert (alarm["DatapointsToAlarm"], alarm["EvaluationPeriods"]) == (minutes, minutes + 2)
+
+
 def test_every_group_is_watched(synthesis: Synthesis) -> None:
     for node in synthesis.environment.nodes:
         alarm = alarms(synthesis)[f"no-instance-{node.availability_zone}"]

@@ -107,6 +107,15 @@ def test_one_minute_is_enough_in_a_trial(aws: EmulatedAws, minutes: Minutes) -> 
         aws.emulator.alarms_at_once = False
 
 
+@pytest.mark.parametrize(("at_once", "first"), [(False, "OK"), (True, "ALARM")])
+def test_an_m_out_of_n_alarm_outlasts_its_spare_minutes(aws, minutes, monkeypatch, at_once, first):
+    name = f"held-{at_once}"
+    aws.deploy("alarms", {"Held": alarm(name, "notBreaching", minutes=2, EvaluationPeriods=4)})
+    monkeypatch.setattr(aws.emulator, "alarms_at_once", at_once)
+    seen = [minutes.pass_one(**{name: value})[name] for value in (90, 90, 0, 90, 90, 0, 0, 0)]
+    assert seen == [first, *["ALARM"] * 6, "OK"]
+
+
 def test_an_alarm_may_look_at_an_expression(aws: EmulatedAws, minutes: Minutes) -> None:
     def metric(name: str) -> dict[str, Any]:
         found = {"Namespace": "Test", "MetricName": name, "Dimensions": [{"Name": "Node", "Value": "a"}]}

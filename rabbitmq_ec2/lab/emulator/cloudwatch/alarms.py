@@ -25,13 +25,16 @@ _RULE = re.compile(r'(ALARM|OK|INSUFFICIENT_DATA)\("?([^")]+)"?\)|(AND|OR|NOT|TR
 def evaluate(backend: CloudWatchBackend, last: int, *, at_once: bool) -> None:
     """Set the state of every alarm by the minutes up to `last`, composite alarms after those that they name.
 
-    `at_once`: one minute is enough for an alarm, whatever its own number says.
+    `at_once`: one minute is enough for an alarm, whatever its own number says. M out of N becomes 1 out of N - M + 1.
     """
     metric_alarms = [alarm for alarm in backend.alarms.values() if alarm.rule is None]
     longest = max((alarm.evaluation_periods for alarm in metric_alarms), default=0)
     recent = Recent(backend, last - longest)
     for alarm in metric_alarms:
-        _evaluate(alarm, recent, last, 1 if at_once else alarm.evaluation_periods)
+        needed = alarm.datapoints_to_alarm or alarm.evaluation_periods
+        spare = alarm.evaluation_periods - needed
+        needed = 1 if at_once else needed
+        _evaluate(alarm, recent, last, needed + spare, needed)
     for alarm in backend.alarms.values():
         if alarm.rule is not None:
             named = [name.rpartition(":")[2] for _, name, _, _ in _RULE.findall(alarm.rule) if name]
@@ -40,7 +43,7 @@ def evaluate(backend: CloudWatchBackend, last: int, *, at_once: bool) -> None:
             _set(alarm, "ALARM" if holds(alarm.rule, backend.alarms) else "OK", reason)
 
 
-def _evaluate(alarm: Alarm, recent: Recent, last: int, periods: int) -> None:
+def _evaluate(alarm: Alarm, recent: Recent, last: int, periods: int, needed: int) -> None:
     """https://docs.aws.amazon.com/AmazonCloudWatch/latest/monitoring/alarms-and-missing-data.html"""
     minutes = range(last - periods + 1, last + 1)
     if alarm.treat_missing_data != "notBreaching" and minutes[0] <= minute_of(alarm.configuration_updated_timestamp):
@@ -55,7 +58,6 @@ def _evaluate(alarm: Alarm, recent: Recent, last: int, periods: int) -> None:
     breaching = [
         alarm.treat_missing_data == "breaching" if value is None else beyond(value, alarm.threshold) for value in values
     ]
-    needed = min(periods, alarm.datapoints_to_alarm or periods)
     said = ", ".join("none" if value is None else f"{value:g}" for value in values)
     _set(
         alarm,
