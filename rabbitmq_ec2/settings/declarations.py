@@ -1,5 +1,6 @@
 """From an environment to the document that node agents apply to the running cluster."""
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -34,7 +35,7 @@ def _virtual_host(vhost: teams.VirtualHost, caps: Queues) -> VirtualHost:
         caps=replace(caps, **vhost.queues.model_dump(exclude_none=True)),
         dead_lettering=vhost.dead_lettering,
         limits={name: value for name, value in maximums.items() if value is not None},
-        policies={name: _policy(name, policy, vhost) for name, policy in vhost.policies.items()},
+        policies=dict(_policies(vhost)),
         exchanges={one.name: one.model_dump(exclude={"name", "vhost"}) for one in vhost.definitions.exchanges},
         queues={one.name: _queue(one) for one in vhost.definitions.queues},
         bindings=[one.model_dump(exclude={"vhost"}) for one in vhost.definitions.bindings],
@@ -42,13 +43,38 @@ def _virtual_host(vhost: teams.VirtualHost, caps: Queues) -> VirtualHost:
     )
 
 
-def _policy(name: str, policy: teams.Policy, vhost: teams.VirtualHost) -> limits.Policy:
-    target = policy.apply_to or _POLICY_TARGETS[vhost.default_queue_type]
-    body = policy.model_dump(exclude={"apply_to"}) | {"apply-to": target}
-    # Not for wider targets: other queue types ignore a whole policy that has a key they do not support.
-    if vhost.dead_lettering and target == "quorum_queues" and limits.hides_dead_lettering(name, body):
-        body["definition"] = limits.policies()[limits.QUORUM_QUEUES]["definition"] | body["definition"]
-    return body
+def _policies(vhost: teams.VirtualHost) -> Iterator[tuple[str, limits.Policy]]:
+    """Each with the cluster's dead-lettering for its quorum queues, unless it chooses another.
+
+    Other queue types ignore a whole policy that has those keys. So a policy for several types becomes one for each.
+    """
+    inherited = limits.policies()[limits.QUORUM_QUEUES]["definition"]
+    for name, policy in vhost.policies.items():
+        target = policy.apply_to or _POLICY_TARGETS[vhost.default_queue_type]
+        body = policy.model_dump(exclude={"apply_to"}) | {"apply-to": target}
+        kinds, definition = _kinds(target, policy.definition), inherited | policy.definition
+        is_ours = definition["dead-letter-exchange"] in (limits.FILTER, limits.DEAD_LETTER)
+        if not (vhost.dead_lettering and "quorum_queues" in kinds and is_ours and definition != policy.definition):
+            yield name, body
+            continue
+        yield name, body | {"apply-to": "quorum_queues", "definition": definition}
+        for kind in kinds[1:]:
+            other = f"{name}:{kind}"
+            while other in vhost.policies:
+                other += "+"
+            yield other, body | {"apply-to": kind}
+
+
+def _kinds(target: str, definition: teams.Arguments) -> list[str]:
+    """What a policy can apply to, quorum queues first."""
+    unsupported = {
+        "quorum_queues": limits.NOT_OF_QUORUM_QUEUES,
+        "classic_queues": limits.NOT_OF_CLASSIC_QUEUES,
+        "streams": limits.NOT_OF_STREAMS,
+        "exchanges": frozenset[str](),
+    }
+    named = {"all": list(unsupported), "queues": list(_POLICY_TARGETS.values())}.get(target, [target])
+    return [kind for kind in named if unsupported[kind].isdisjoint(definition)]
 
 
 def _queue(queue: teams.Queue) -> dict[str, Any]:

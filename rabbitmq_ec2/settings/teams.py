@@ -90,7 +90,8 @@ class Policy(Section):
     definition: Arguments = Field(min_length=1, description="Policy keys, such as message-ttl.")
     apply_to: Literal["quorum_queues", "classic_queues", "streams", "queues", "exchanges", "all"] | None = Field(
         default=None,
-        description="Default: queues of the default queue type. Only quorum_queues inherits dead-lettering.",
+        description="Default: queues of the default queue type. Quorum queues keep the cluster's dead-lettering "
+        "unless the definition names another dead-letter-exchange.",
     )
     priority: int = Field(
         default=0, ge=0, le=ABOVE_TEAMS - 1, description="0 to 9,999, between the cluster's own policies."

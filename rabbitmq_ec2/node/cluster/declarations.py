@@ -71,14 +71,20 @@ class Declarations:
         """Raises NotYet for a damaged document, which must never pass for an empty one."""
         try:
             found = unpack(packed)
-            vhosts = {
-                name: record(VirtualHost, {**one, "caps": record(Queues, one["caps"])})
-                for name, one in found["virtual_hosts"].items()
-            }
+            vhosts = {name: _virtual_host(one) for name, one in found["virtual_hosts"].items()}
             users = {name: record(User, one) for name, one in found["users"].items()}
             return cls(record(Queues, found["queues"]), vhosts, users)
         except (ValueError, KeyError, TypeError, AttributeError, zlib.error) as error:
             raise NotYet(f"the node table's item {DOCUMENT} is unreadable ({error!r}); deploy a change") from error
+
+
+def _virtual_host(item: Item) -> VirtualHost:
+    # Policies are applied in this order. NAME:TYPE must exist before NAME is narrowed to quorum queues, or the other
+    # queues would fall to another policy for a moment (settings/declarations.py).
+    found = item.get("policies", {})
+    split = {name.rpartition(":")[0] for name in found}
+    policies = {name: found[name] for name in sorted(found, key=split.__contains__)}
+    return record(VirtualHost, {**item, "caps": record(Queues, item["caps"]), "policies": policies})
 
 
 @dataclass(frozen=True)

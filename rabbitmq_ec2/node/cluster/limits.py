@@ -55,6 +55,14 @@ NOT_OF_QUORUM_QUEUES = frozenset(
 )
 """A policy with one of these keys never applies to a quorum queue (`unsupported_policies`, rabbit_quorum_queue.erl)."""
 
+NOT_OF_CLASSIC_QUEUES = frozenset(
+    {"max-age", "stream-max-segment-size-bytes", "initial-cluster-size", "delivery-limit", "dead-letter-strategy"}
+)
+NOT_OF_STREAMS = frozenset(
+    {"expires", "message-ttl", "max-length", "overflow", "delivery-limit", "dead-letter-exchange"}
+)
+"""The common keys with the same effect on the other queue types."""
+
 Policy = Mapping[str, Any]
 """`pattern`, `apply-to`, `priority` and `definition`, as the management API takes them."""
 

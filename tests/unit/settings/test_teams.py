@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from rabbitmq_ec2.node.cluster.declarations import Declarations
+from rabbitmq_ec2.operations.migrate.policy_matching import KINDS, NEWEST, QUORUM, reach
 from rabbitmq_ec2.settings.declarations import declarations
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
 from rabbitmq_ec2.settings.load import load_environment
@@ -58,12 +59,44 @@ def test_arguments_keep_their_types_and_never_become_references(declare):
     [
         ("definition: {message-ttl: 1}", "dead-letter.filter"),
         ("definition: {dead-letter-exchange: own}", "own"),
-        ("definition: {message-ttl: 1}, apply-to: all", None),
+        ("definition: {message-ttl: 1}, apply-to: all", "dead-letter.filter"),
+        ("definition: {message-ttl: 1}, apply_to: queues", "dead-letter.filter"),
+        ("definition: {max-age: 1D}, apply_to: queues", None),
     ],
 )
 def test_a_quorum_queue_policy_inherits_dead_lettering(declare, policy, exchange):
     found = declare(team(f"policies: {{p: {{pattern: x, {policy}}}}}")).virtual_hosts["shop"].policies["p"]
     assert found["definition"].get("dead-letter-exchange") == exchange
+
+
+@pytest.mark.parametrize("target", ["all", "queues", "quorum_queues", "classic_queues", "streams", "exchanges"])
+@pytest.mark.parametrize(
+    "definition",
+    [
+        {"message-ttl": 1},
+        {"max-length-bytes": 1},
+        {"delivery-limit": 1},
+        {"max-age": "1D"},
+        {"alternate-exchange": "other"},
+        {"dead-letter-routing-key": "key"},
+        {"dead-letter-exchange": "dead-letter"},
+        {"dead-letter-strategy": "at-most-once"},
+    ],
+    ids=str,
+)
+def test_inheriting_dead_lettering_changes_nothing_else(declare, target, definition):
+    asked = {"pattern": "x", "apply-to": target, "priority": 3, "definition": definition}
+    written = {"p": {"pattern": "x", "apply_to": target, "priority": 3, "definition": definition}}
+    written["p:classic_queues"] = {"pattern": "^other$", "definition": {"expires": 1}}
+    made = Declarations.parse(declare(team(f"policies: {json.dumps(written)}")).packed()).virtual_hosts["shop"].policies
+    assert made["p:classic_queues"]["pattern"] == "^other$"
+    assert list(made)[-1] == "p", "it is narrowed only after its other parts exist"
+    ours = {"dead-letter-exchange": "dead-letter.filter", "dead-letter-strategy": "at-least-once"}
+    for kind in KINDS:
+        applied = [one for one in made.values() if one["pattern"] == "x" and kind in reach(one, NEWEST)]
+        wanted = [(ours if kind == QUORUM else {}) | definition] if kind in reach(asked, NEWEST) else []
+        assert [one["definition"] for one in applied] == wanted
+        assert all(one["priority"] == 3 for one in applied)
 
 
 @pytest.mark.parametrize(
