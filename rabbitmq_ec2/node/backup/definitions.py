@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from collections import defaultdict
+from typing import Any, Callable
 
-from rabbitmq_ec2.node.cluster.broker import Broker
+from rabbitmq_ec2.node.backup.findings import DEFINITION, Finding
+from rabbitmq_ec2.node.cluster.broker import Broker, quoted
 from rabbitmq_ec2.node.cluster.limits import DISCARD, FILTER, HOLDING_QUEUES
 from rabbitmq_ec2.node.cluster.rotation import USERS
+from rabbitmq_ec2.node.errors import Unreachable
 from rabbitmq_ec2.node.reconcile.users import MANAGED
 
-Definitions = dict[str, list[dict[str, Any]]]
+Item = dict[str, Any]
+Definitions = dict[str, list[Item]]
+
+RESTORE_API, DEFINITIONS_API = "message-restore", "message-backup-definitions"
+"""Of the plugin since release 0.4 (delayed_exchange/src/message_backup_api.erl). Asking for the first costs nothing."""
+
+TABLE = "table"
+"""An object's arguments with their AMQP types. Only the plugin exports it."""
 
 IDENTITY = {
     "vhosts": ("name",),
@@ -35,13 +45,15 @@ def cluster_id(broker: Broker) -> str:
     return str(broker.get("global-parameters/internal_cluster_id", dict)["value"]).removeprefix("rabbitmq-cluster-id-")
 
 
-def export(broker: Broker) -> tuple[str, Definitions]:
-    """The RabbitMQ version and the definitions, without the temporary queues that come and go with clients."""
-    found = broker.get("definitions", dict)
-    # RabbitMQ exports the bindings of internal exchanges, but not the exchanges.
-    known = {identity("exchanges", item) for item in found["exchanges"]}
-    listed = broker.get(f"exchanges?disable_stats=true&columns={_EXCHANGE_FIELDS}", list)
-    found["exchanges"] += [item for item in listed if item["internal"] and identity("exchanges", item) not in known]
+def export(broker: Broker, report: Callable[[Finding], None] | None = None) -> tuple[str, Definitions]:
+    """The RabbitMQ version and the definitions, without the temporary queues that come and go with clients.
+
+    What cannot be exported is left out, and given to `report`.
+    """
+    found = broker.get(DEFINITIONS_API, dict) if broker.has(RESTORE_API) else _without_plugin(broker)
+    if report:
+        for finding in found.get("findings", ()):
+            report(Finding(**finding))
     found["exchanges"] = [item for item in found["exchanges"] if not item["name"].startswith("amq.")]
     found["queues"] = [item for item in found["queues"] if item["durable"] and not item["name"].startswith("amq.")]
     ends = {(kind, item["vhost"], item["name"]) for kind in ("exchange", "queue") for item in found[f"{kind}s"]}
@@ -58,9 +70,70 @@ def export(broker: Broker) -> tuple[str, Definitions]:
     }
 
 
-def identity(section: str, item: dict[str, Any]) -> str:
-    """Equal for two versions of one object."""
-    return json.dumps([section, *(item[field] for field in IDENTITY[section])], sort_keys=True)
+def _without_plugin(broker: Broker) -> Item:
+    """RabbitMQ's own export fails as a whole on one name that is not UTF-8. Then only that virtual host is left out."""
+    try:
+        return _with_internal_exchanges(broker, "")
+    except (Unreachable, RecursionError):
+        pass
+    found: Item = {section: [] for section in (*IDENTITY, "findings")}
+    found["rabbitmq_version"] = broker.get("overview?disable_stats=true", dict)["rabbitmq_version"]
+    for section in ("users", "permissions", "topic_permissions", "global_parameters"):
+        found[section] = broker.get(section.replace("_", "-"), list)
+    found["global_parameters"] = [one for one in found["global_parameters"] if not one["name"].startswith("internal")]
+    for vhost in broker.get("vhosts?disable_stats=true", list):
+        name = vhost["name"]
+        found["vhosts"].append({"name": name, "limits": {}, "metadata": vhost["metadata"]})
+        try:
+            part = _with_internal_exchanges(broker, f"/{quoted(name)}")
+        except (Unreachable, RecursionError):
+            reason = "RabbitMQ cannot export them; look for a name or an argument name that is not UTF-8"
+            found["findings"].append({"kind": DEFINITION, "vhost": name, "name": "all objects", "reason": reason})
+            continue
+        for section in ("exchanges", "queues", "bindings", "policies", "parameters"):
+            found[section] += [{**item, "vhost": name} for item in part.get(section, ())]
+    return found
+
+
+def _with_internal_exchanges(broker: Broker, scope: str) -> Item:
+    """RabbitMQ exports the bindings of internal exchanges, but not the exchanges."""
+    found: Item = broker.get(f"definitions{scope}", dict)
+    listed = broker.get(f"exchanges{scope}?disable_stats=true&columns={_EXCHANGE_FIELDS}", list)
+    known = {(item.get("vhost"), item["name"]) for item in found["exchanges"]}
+    found["exchanges"] += [
+        item for item in listed if item["internal"] and (None if scope else item["vhost"], item["name"]) not in known
+    ]
+    return found
+
+
+def identity(section: str, item: Item) -> str:
+    """Equal for two versions of one object, if both or neither came from the plugin. Otherwise use Index."""
+    types = [item[TABLE]] if section == "bindings" and TABLE in item else []
+    return json.dumps([section, *(item[field] for field in IDENTITY[section]), *types], sort_keys=True)
+
+
+def same(one: Item, other: Item) -> bool:
+    """The types of arguments count only if both have them."""
+    return one == other if TABLE in one and TABLE in other else _untyped(one) == _untyped(other)
+
+
+def _untyped(item: Item) -> Item:
+    return {field: value for field, value in item.items() if field != TABLE}
+
+
+class Index:
+    """Finds the counterpart of an object from another export, even if only one of the two has types."""
+
+    def __init__(self, definitions: Definitions) -> None:
+        self._items: dict[str, list[Item]] = defaultdict(list)
+        for section, items in definitions.items():
+            for item in items:
+                self._items[identity(section, _untyped(item))].append(item)
+
+    def find(self, section: str, item: Item) -> Item | None:
+        """Two bindings that differ only in an argument's type are two objects."""
+        candidates = self._items.get(identity(section, _untyped(item)), ())
+        return next((one for one in candidates if section != "bindings" or same(one, item)), None)
 
 
 def identities(definitions: Definitions) -> set[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from rabbitmq_ec2.node.cluster.table import Table, record
@@ -30,6 +31,18 @@ class State:
     digest: str = ""
     error: str = ""
     """Why the last attempt failed."""
+    missing: float = 0
+    """How many definitions and queues the last backup lacks, wholly or in part."""
+    findings: Sequence[str] = ()
+    """The first lines of its report, beginning with what is missing. Its manifest has all of them."""
+
+    @property
+    def problem(self) -> str:
+        """Why backups of this kind need attention; empty if they do not."""
+        if self.error:
+            return f"the last attempt failed: {self.error}"
+        more = f", and {self.missing - 1:,.0f} more" if self.missing > 1 else ""
+        return f"{self.findings[0]}{more}" if self.missing else ""
 
 
 def read_state(table: Table, kind: str) -> State:

@@ -5,15 +5,16 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import asdict, replace
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection
 from typing import Callable
 
 from rabbitmq_ec2.node.backup import archive
 from rabbitmq_ec2.node.backup.archive import DEFINITIONS, MESSAGES, Frame, Manifest
 from rabbitmq_ec2.node.backup.definitions import cluster_id, export, has_topology, identities, is_managed
+from rabbitmq_ec2.node.backup.findings import Finding
 from rabbitmq_ec2.node.backup.state import RATE_TAG, RESTORED, State, read_state
 from rabbitmq_ec2.node.backup.upload import upload
 from rabbitmq_ec2.node.cluster import logins
@@ -21,13 +22,15 @@ from rabbitmq_ec2.node.cluster.broker import PORT
 from rabbitmq_ec2.node.errors import NotYet
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine import loopback
-from rabbitmq_ec2.node.machine.aws import AwsError
 from rabbitmq_ec2.node.machine.journal import log
 
 SILENCE_SECONDS = 300
 """The broker sends nothing while it looks at every queue."""
 
 PROGRESS_SECONDS = 5.0
+
+REPORTED = 20
+"""Lines of a report in the node table, whose items are limited to 400 KB."""
 
 SETTLE_SECONDS, SETTLE_ATTEMPTS = 2.0, 10
 """A virtual host is deleted object by object. Its last backup should not be one of the remains."""
@@ -47,8 +50,8 @@ def take(host: Host, kind: str, progress: Callable[[int], None] | None = None) -
     last = read_state(host.table, kind)
     try:
         state = _take(host, kind, "" if progress else last.digest, progress or (lambda _: None))
-    except (NotYet, OSError, EOFError, HTTPException, *AwsError) as error:
-        log.warning("backup of %s failed: %s", kind, error)
+    except Exception as error:  # whatever it is, `status` and `backup create` must show it
+        log.warning("backup of %s failed: %r", kind, error)
         state = replace(last, error=str(error) or type(error).__name__)
     host.table.put(f"backup/{kind}", asdict(state))
     return state
@@ -56,39 +59,49 @@ def take(host: Host, kind: str, progress: Callable[[int], None] | None = None) -
 
 def _take(host: Host, kind: str, saved: str, progress: Callable[[int], None]) -> State:
     broker, started = host.broker("administrator"), host.clock.stamp()
-    cluster, (version, definitions) = cluster_id(broker), export(broker)
+    findings: list[Finding] = []
+    cluster, (version, definitions) = cluster_id(broker), export(broker, findings.append)
     restored = broker.has(RESTORED)
 
     def digest() -> str:
-        return hashlib.sha256(
-            json.dumps([cluster, version, restored, definitions], sort_keys=True).encode()
-        ).hexdigest()
+        content = [cluster, version, restored, definitions, sorted(map(str, findings))]
+        return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()
 
     if kind == DEFINITIONS and digest() == saved:
-        return State(started, digest=saved)
+        return _reporting(State(started, digest=saved), findings)
     for _ in range(SETTLE_ATTEMPTS):
         host.clock.sleep(SETTLE_SECONDS)
-        before, started = identities(definitions), host.clock.stamp()
-        version, definitions = export(broker)
+        before, started, findings = identities(definitions), host.clock.stamp(), []
+        version, definitions = export(broker, findings.append)
         if before <= identities(definitions):
             break
     has_tenants = len(definitions["vhosts"]) > 1 or not all(map(is_managed, definitions["users"]))
-    if not (has_topology(definitions) or (kind == DEFINITIONS and has_tenants)):
+    if not (has_topology(definitions) or findings or (kind == DEFINITIONS and has_tenants)):
         return State(started, empty=True)
     frames = _messages(host, progress) if kind == MESSAGES else None
+    manifest = Manifest(cluster, started, version, restored=restored, findings=findings)
     with upload(host.aws.s3, host.instance.backup_bucket, f"{kind}/{cluster}.zip", {"started": started}) as file:
-        manifest = archive.write(file, Manifest(cluster, started, version, restored=restored), definitions, frames)
+        manifest = archive.write(file, manifest, definitions, frames)
+    state = _reporting(State(started, messages=sum(manifest.counts.values()), digest=digest()), manifest.findings)
     log.info("backup of %s saved, as of %s", kind, started)
-    return State(started, messages=sum(manifest.counts.values()), digest=digest())
+    if state.missing:
+        log.warning("backup of %s is incomplete: %s", kind, state.problem)
+    return state
+
+
+def _reporting(state: State, findings: Sequence[Finding]) -> State:
+    first = sorted(findings, key=lambda one: not one.is_missing)[:REPORTED]
+    return replace(state, missing=sum(one.is_missing for one in findings), findings=[str(one)[:1000] for one in first])
 
 
 def _messages(host: Host, progress: Callable[[int], None]) -> Iterator[Frame]:
-    """From the plugin (delayed_exchange/src/message_backup_export.erl). Raises unless the copy is complete."""
+    """From the plugin (delayed_exchange/src/message_backup_export.erl). Raises unless the copy reaches its end."""
     login, rate = logins.stored(host.paths, "administrator"), int(setting(host, RATE_TAG) * 1024**2)
     token = base64.b64encode(f"{login.username}:{login.password}".encode()).decode()
     size, reported = 0, host.clock.monotonic()
     with closing(HTTPConnection(loopback.HOST, PORT, timeout=SILENCE_SECONDS)) as connection:
-        connection.request("GET", f"/api/message-backup?rate={rate}", headers={"Authorization": f"Basic {token}"})
+        path = f"/api/message-backup?rate={rate}&format={archive.FORMAT}"
+        connection.request("GET", path, headers={"Authorization": f"Basic {token}"})
         response = connection.getresponse()
         if response.status != 200:
             raise NotYet(f"GET /api/message-backup: HTTP {response.status}")

@@ -5,7 +5,7 @@ import json
 import zipfile
 import zlib
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import cached_property
@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any
 from botocore.exceptions import BotoCoreError
 
 from rabbitmq_ec2.node.backup import archive
-from rabbitmq_ec2.node.backup.archive import FORMAT, MESSAGES, Manifest, Queue
+from rabbitmq_ec2.node.backup.archive import FORMAT, Manifest, Queue
 from rabbitmq_ec2.node.backup.definitions import IDENTITY, Definitions
+from rabbitmq_ec2.node.backup.findings import Finding
 from rabbitmq_ec2.node.cluster.table import record
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
     from mypy_boto3_s3.type_defs import ObjectVersionTypeDef
 
 _DAMAGE = (OSError, zipfile.BadZipFile, zlib.error, EOFError, KeyError, ValueError, TypeError, RuntimeError)
+
+_SMALL_READ, _LARGE_READ = 256 * 1024, 8 * 1024**2
+"""Bytes in one request to S3."""
 
 
 def timestamp(time: datetime) -> str:
@@ -56,13 +60,25 @@ class Backup:
         """Its origin and message counts."""
         with self._open() as file:
             found = json.loads(file.read("manifest.json"))
-            if found["format"] != FORMAT:
+            if found["format"] not in range(1, FORMAT + 1):
                 raise OperationError(
-                    f"the backup {self} has format {found['format']}, and this release reads format {FORMAT}",
+                    f"the backup {self} has format {found['format']}, and this release reads up to {FORMAT}",
                     "Use the release of rabbitmq-ec2 that took it, or a later one.",
                     ExitCode.REFUSED,
                 )
-            return record(Manifest, found)
+            return record(Manifest, found | {"findings": [record(Finding, one) for one in found.get("findings", ())]})
+
+    def count(self, queue: Queue) -> int:
+        """Its messages in this backup."""
+        return self._counts.get(queue, 0)
+
+    @cached_property
+    def _counts(self) -> dict[Queue, int]:
+        return self.manifest.counts
+
+    def marks(self, queue: Queue) -> list[str]:
+        """See Manifest.marks."""
+        return [mark for vhost, name, mark in self.manifest.marks if (vhost, name) == queue]
 
     def definitions(self) -> Definitions:
         """Of all virtual hosts."""
@@ -71,24 +87,33 @@ class Backup:
             found = json.loads(file.read("definitions.json"))
             return {section: found[section] for section in IDENTITY}
 
-    def batches(self) -> Iterator[tuple[Queue, int, bytes]]:
-        """Damage may show only after the last one: call `verify` before using any."""
+    def batches(self, queues: Collection[Queue] | None = None) -> Iterator[tuple[Queue, int, bytes]]:
+        """Of all queues, or only of these. Damage may show only after the last one: call `verify` before using any."""
+        chosen = set(self.manifest.counts if queues is None else queues)
+        expected = {queue: count for queue, count in self.manifest.counts.items() if queue in chosen}
         counts: Counter[Queue] = Counter()
-        with self._open(8 * 1024**2) as file, file.open(MESSAGES) as member:
-            for queue, count, data in archive.batches(archive.read_frames(member)):
-                counts[queue] += count
-                yield queue, count, data
-            if counts != self.manifest.counts:
+        with self._open() as file:
+            members = archive.members(file, self.manifest, expected)
+        # The requests are as large as the average member, so that scattered small ones do not fetch their neighbors.
+        average = sum(member.compress_size for member in members) // max(1, len(members))
+        with self._open(_LARGE_READ if queues is None else min(_LARGE_READ, _SMALL_READ + average)) as file:
+            for member in members:
+                with file.open(member) as frames:
+                    for queue, count, data in archive.batches(archive.read_frames(frames)):
+                        if queue in expected:
+                            counts[queue] += count
+                            yield queue, count, data
+            if counts != expected:
                 raise ValueError("its messages do not match its manifest")
 
-    def verify(self, progress: Callable[[int], None] = lambda _: None) -> None:
-        """Read all of it. `progress` gets the number of messages in each batch."""
+    def verify(self, progress: Callable[[int], None] = lambda _: None, queues: Collection[Queue] | None = None) -> None:
+        """Read the definitions and the messages of all queues, or only of these. `progress` gets each batch's count."""
         self.definitions()
-        for _, count, _ in self.batches() if self.kind == MESSAGES else ():
+        for _, count, _ in self.batches(queues):
             progress(count)
 
     @contextmanager
-    def _open(self, buffer: int = 256 * 1024) -> Iterator[zipfile.ZipFile]:
+    def _open(self, buffer: int = _SMALL_READ) -> Iterator[zipfile.ZipFile]:
         try:
             with zipfile.ZipFile(io.BufferedReader(_Ranges(self._s3, self.location, self.size), buffer)) as file:
                 yield file

@@ -246,8 +246,8 @@ def test_format_1_opens_and_a_later_format_is_refused():
     assert backup.manifest.counts == {
         ("backup/test", name): 6 for name in ("classic", "priorities", "quorum ü", "stream")
     }
-    archive.write(later, replace(backup.manifest, format=2), {}, None)
-    with pytest.raises(OperationError, match="has format 2"):
+    archive.write(later, replace(backup.manifest, format=3), {}, None)
+    with pytest.raises(OperationError, match="has format 3"):
         stored(later.getvalue()).verify()
 
 

@@ -1,0 +1,228 @@
+"""Sends a backup's definitions and messages to a cluster. The cluster records the progress, so repeating resumes."""
+
+import base64
+import json
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from rabbitmq_ec2.node.backup.archive import Queue
+from rabbitmq_ec2.node.backup.definitions import DEFINITIONS_API, IDENTITY, RESTORE_API, Definitions, Item, export
+from rabbitmq_ec2.node.backup.findings import printable
+from rabbitmq_ec2.node.cluster.broker import Broker, quoted
+from rabbitmq_ec2.node.errors import Unreachable
+from rabbitmq_ec2.operations.backup.stored import Backup
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+
+TIMEOUT_SECONDS = 60
+"""The load balancer's idle timeout."""
+
+BATCH_DEFINITIONS = 20
+"""So many queues are declared well within the timeout."""
+
+BATCH_MESSAGES, BATCH_BYTES = 2000, 2 * 1024**2
+"""A request ends at the first of these. It bounds memory, and the duplicates after a node failure."""
+
+_REASONS = {
+    "queue_is_full": "the queue is full; repeat the restore when it has room",
+    "queue_is_full_or_unavailable": "the queue is full or unavailable",
+    "resource_alarm": "a node has a memory or disk alarm",
+    "older_plugin": "a node runs an earlier release; finish the deployment first",
+}
+
+
+def describe(section: str, item: Item) -> str:
+    """An object by its identifying fields only: the others can hold secrets."""
+    return printable(f"{section}: {' '.join(str(item[name]) for name in IDENTITY[section] if item[name])}")
+
+
+def restore_definitions(broker: Broker, definitions: Definitions, progress: Callable[[int], None]) -> list[str]:
+    """Returns what the broker refused. A refused batch is repeated object by object, to find the cause."""
+    refused, path = [], DEFINITIONS_API if broker.has(RESTORE_API) else "definitions"
+    for section, items in definitions.items():
+        for first in range(0, len(items), BATCH_DEFINITIONS):
+            batch = items[first : first + BATCH_DEFINITIONS]
+            for item in batch if _refusal(broker, "POST", path, {section: batch}) else ():
+                if reason := _refusal(broker, "POST", path, {section: [item]}):
+                    # RabbitMQ quotes an invalid parameter, and a shovel's has passwords.
+                    why = "invalid, or its plugin is not enabled" if section == "parameters" else reason
+                    refused.append(f"{describe(section, item)} ({why})")
+            progress(len(batch))
+    return refused
+
+
+def filled_queues(broker: Broker, vhost: str) -> list[str]:
+    """The names of those that may hold messages: all, if RabbitMQ cannot list them."""
+    path = f"queues/{quoted(vhost)}?disable_stats=true&enable_queue_totals=true&columns=name,messages"
+    try:
+        return [queue["name"] for queue in broker.get(path, list) if queue.get("messages")]
+    except Unreachable:
+        return [queue["name"] for queue in export(broker)[1]["queues"] if queue["vhost"] == vhost]
+
+
+@dataclass(frozen=True)
+class QueueState:
+    """A live queue, as a target of restores."""
+
+    restores: Mapping[str, int]
+    """By `Job.key`: how many of the job's messages have been dealt with."""
+    occupied: bool
+    """Whether it has live messages, and drops the oldest when it is full."""
+    is_stream: bool = False
+    messages: int | None = None
+    """Ready and unacknowledged ones; None if unknown."""
+    consumers: int | None = None
+    tallies: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+
+
+def state_of(broker: Broker, queue: Queue) -> QueueState | None:
+    """None if there is no such queue."""
+    if not broker.has(path := _path(queue, is_current=broker.has(RESTORE_API))):
+        return None
+    found = broker.get(path, dict)
+    if "restores" not in found:
+        return QueueState({found["backup"]: found["restored"]} if found["backup"] else {}, found["occupied"])
+    positions = {key: tally["position"] for key, tally in found["restores"].items()}
+    return QueueState(
+        positions, found["occupied"], found["is_stream"], found["messages"], found["consumers"], found["restores"]
+    )
+
+
+@dataclass(frozen=True)
+class Job:
+    """The messages of one queue of a backup, and where they go."""
+
+    backup: Backup
+    source: Queue
+    target: Queue | None = None
+    """Default: the source."""
+    only: str | None = None
+    """For a delay queue: restore what the live bindings route to this queue, and deliver it only there."""
+    attempt: str = ""
+    """A job with another text starts again."""
+
+    @property
+    def queue(self) -> Queue:
+        """The live queue that gets the messages, and records the progress."""
+        vhost, name = self.target or self.source
+        return vhost, name if self.only is None else self.only
+
+    @property
+    def key(self) -> str:
+        """Identifies the job in its queue."""
+        origin = "" if self.source == self.queue else f" from {json.dumps(self.source)}"
+        return f"{self.backup}{origin}{self.attempt and f' ({self.attempt})'}"
+
+    @property
+    def total(self) -> int:
+        """The messages to go through."""
+        return self.backup.count(self.source)
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """What one call did for a job."""
+
+    job: Job
+    added: int
+    waiting: int
+    """Delayed messages that were skipped because the live delay queue still holds them."""
+    left: int
+    """Messages that a repetition would still go through."""
+    uncertain: int
+    """Messages that may have been added twice, in any call, because a node failed before it had counted them."""
+    reason: str
+    """Why some are left."""
+
+
+def restore_messages(
+    broker: Broker,
+    jobs: Sequence[Job],
+    progress: Callable[[int], None],
+    *,
+    running: bool = False,
+    mibps: float | None = None,
+) -> list[Outcome]:
+    """Carry out or resume jobs of one backup. A queue that refuses stops no other.
+
+    With `running`, a queue is filled only up to its limits, and may have been restored from another backup before.
+    """
+    is_current = broker.has(RESTORE_API)
+    if not is_current and (running or any(job.only is not None for job in jobs)):
+        raise OperationError(
+            "the cluster's plugin cannot restore messages into a running cluster",
+            "Deploy this release first, with broker.plugin_parts.backup on.",
+            ExitCode.REFUSED,
+        )
+    refused: dict[Job, str] = {}
+
+    def append(job: Job, first: int, data: bytes) -> None:
+        body = {"backup": job.key, "first": first, "messages": base64.b64encode(data).decode(), "running": running}
+        body["origins"] = [str(job.backup), *job.backup.marks(job.source)]
+        if job.only is not None:
+            body["via"] = (job.target or job.source)[1]
+        if reason := _refusal(broker, "PUT", _path(job.queue, is_current=is_current), body):
+            refused[job] = _REASONS.get(reason, reason)
+
+    for job in jobs:  # claimed first, so that a concurrent restore from another backup is refused
+        append(job, 0, b"")
+    before = {job: _tally(broker, job) for job in jobs}
+    takers: dict[Queue, list[Job]] = defaultdict(list)
+    for job in jobs:
+        if job not in refused and before[job]["position"] < job.total:
+            takers[job.source].append(job)
+    for source, first, end, data in _joined(jobs[0].backup, takers) if takers else ():
+        for job in takers[source]:
+            if job not in refused and end > (done := before[job]["position"]):
+                began = time.monotonic()
+                append(job, first, data)
+                progress(0 if job in refused else end - max(first, done))
+                time.sleep(max(0.0, len(data) / (mibps * 1024**2) - (time.monotonic() - began)) if mibps else 0)
+    return [_outcome(job, before[job], _tally(broker, job), refused.get(job, "")) for job in jobs]
+
+
+def _tally(broker: Broker, job: Job) -> Counter[str]:
+    state = state_of(broker, job.queue) or QueueState({}, occupied=False)
+    position = state.restores.get(job.key, 0)
+    return Counter({"position": position, "added": position, **state.tallies.get(job.key, {})})
+
+
+def _outcome(job: Job, before: Counter[str], after: Counter[str], reason: str) -> Outcome:
+    new, left = after - before, job.total - after["position"]
+    reason = (reason or "the queue was deleted meanwhile") if left else ""
+    return Outcome(job, new["added"], new["waiting"], left, after["uncertain"], reason)
+
+
+def _joined(backup: Backup, queues: Collection[Queue]) -> Iterator[tuple[Queue, int, int, bytes]]:
+    """Queue, position of the first message, position after the last, and the messages of one request."""
+    position: Counter[Queue] = Counter()
+    current, total, joined = ("", ""), 0, bytearray()
+    for queue, count, data in backup.batches(queues):
+        if total and (queue != current or total + count > BATCH_MESSAGES or len(joined) >= BATCH_BYTES):
+            yield current, position[current] - total, position[current], bytes(joined)
+            total, joined = 0, bytearray()
+        current, total = queue, total + count
+        position[queue] += count
+        joined += data
+    yield current, position[current] - total, position[current], bytes(joined)
+
+
+def _path(queue: Queue, *, is_current: bool) -> str:
+    """A path cannot carry every name, such as `..`. Release 0.3 has only that form."""
+    if is_current:
+        return f"{RESTORE_API}?{urlencode({'vhost': queue[0], 'queue': queue[1]}, quote_via=quote)}"
+    return f"message-backup/{quoted(queue[0])}/{quoted(queue[1])}"
+
+
+def _refusal(broker: Broker, method: str, path: str, body: Mapping[str, Any]) -> str:
+    """The broker's reason for refusing a change, if it does. Raises Unreachable for any other failure."""
+    try:
+        broker.change(method, path, body, timeout=TIMEOUT_SECONDS)
+    except Unreachable as error:
+        if reason := str(error).partition(": HTTP 400: ")[2]:
+            return printable(reason)
+        raise
+    return ""
