@@ -1,5 +1,7 @@
 """Backups and restores against real brokers."""
 
+import subprocess
+import sys
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -13,9 +15,11 @@ from rabbitmq_ec2.node.backup.state import RATE_TAG
 from rabbitmq_ec2.node.errors import Unreachable
 from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.backup.create import create_backup
-from rabbitmq_ec2.operations.backup.plan import make_plan
-from rabbitmq_ec2.operations.backup.restore import restore_definitions, restore_messages
+from rabbitmq_ec2.operations.backup.plan import Request, make_plan
+from rabbitmq_ec2.operations.backup.scope import Scope
+from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.backup.target import Target
+from rabbitmq_ec2.operations.backup.transfer import restore_definitions, restore_messages
 from rabbitmq_ec2.operations.clients.broker import amqp_parameters, broker_at, broker_of
 from rabbitmq_ec2.operations.clients.lab import Lab as Faults
 from rabbitmq_ec2.operations.errors import OperationError
@@ -46,8 +50,8 @@ def broker(lab):
 
 
 @contextmanager
-def connected(lab):
-    parameters = amqp_parameters(lab.deployment, VHOST, "backup test")
+def connected(lab, vhost=VHOST):
+    parameters = amqp_parameters(lab.deployment, vhost, "backup test")
     parameters.heartbeat = 0
     with pika.BlockingConnection(parameters) as connection:
         channel = connection.channel()
@@ -90,10 +94,25 @@ def restore(lab, broker, content, progress=lambda _: None):
     s3, bucket = lab.deployment.aws.s3, uuid.uuid4().hex
     s3.create_bucket(Bucket=bucket, CreateBucketConfiguration={"LocationConstraint": lab.environment.region})
     s3.put_object(Bucket=bucket, Key="messages/other.zip", Body=content, Metadata={"started": "2026-01-01T00:00:00Z"})
-    plan = make_plan(Catalog(s3, [bucket]), Target(broker, force=True), None, VHOST, definitions_only=False)
+    plan = make_plan(Catalog(s3, [bucket]), Target(broker, force=True), Request(Scope(VHOST)))
     assert restore_definitions(broker, plan.create, lambda _: None) == []
-    assert restore_messages(broker, plan.messages_from, plan.resume_at, progress) == []
+    send(broker, plan, progress)
     return plan
+
+
+def send(broker, plan, progress=lambda _: None):
+    outcomes = restore_messages(broker, [job for job, _ in plan.replay.jobs], progress, running=plan.replay.running)
+    assert not any(outcome.left for outcome in outcomes)
+
+
+def command(lab, *arguments):
+    """`restore --yes` from the newest message backup: its exit code and its output."""
+    at = ("--at", timestamp(newest(lab).time), "--env", lab.environment.name)
+    done = subprocess.run(
+        [sys.executable, "-m", "rabbitmq_ec2", "restore", "--vhost", VHOST, *arguments, *at, "--yes"],
+        cwd=PROJECT, capture_output=True, text=True, timeout=300, check=False,
+    )  # fmt: skip
+    return done.returncode, done.stdout + done.stderr
 
 
 def download(lab):
@@ -127,7 +146,7 @@ def test_format_1_restores_exactly_once_despite_an_interruption(lab, broker):
         restore(lab, broker, FORMAT_1.read_bytes(), interrupt)
     plan = restore(lab, broker, FORMAT_1.read_bytes())
     assert sum(plan.messages.values()) == 3 * len(BODIES)
-    assert restore_messages(broker, plan.messages_from, plan.resume_at, lambda _: None) == []  # as if replies were lost
+    send(broker, plan)  # as if replies were lost
 
     create_backup(lab.deployment, MESSAGES)
     with connected(lab) as channel:
@@ -143,6 +162,28 @@ def test_queues_that_would_drop_live_messages_get_none(lab, broker):
             channel.queue_declare(queue, durable=True, arguments=arguments | drops)
             publish(channel, queue, [b"live"] * (queue != "priorities"))
     assert list(restore(lab, broker, FORMAT_1.read_bytes()).messages) == [(VHOST, "priorities")]
+
+
+def test_a_purged_queue_is_refilled_up_to_its_cap_and_resumes_despite_another_teams_odd_binding(lab, broker):
+    bodies = [b"%d" % number for number in range(30)]
+    with connected(lab) as channel, connected(lab, "/") as other:
+        other.queue_declare("odd", durable=True)
+        other.queue_bind("odd", "amq.headers", arguments={b"caf\xe9": 1})
+        channel.queue_declare("orders", durable=True)
+        publish(channel, "orders", bodies)
+        create_backup(lab.deployment, MESSAGES)
+        channel.queue_purge("orders")
+        publish(channel, "orders", [b"live"])
+        cap = {"pattern": "^orders$", "definition": {"max-length": 20, "overflow": "reject-publish"}}
+        broker.change("PUT", "policies/backup%2Ftest/cap", cap)
+
+        code, output = command(lab, "--queue", "orders")
+        assert (code, "the queue is full" in output, "restore complete" in output) == (4, True, False), output
+        first = drain(channel, "orders")
+        assert 19 <= len(first) <= 21
+        assert [command(lab, "--queue", "orders")[0] for _ in range(2)] == [0, 0]
+        assert first + drain(channel, "orders") == [b"live", *bodies]
+        other.queue_delete("odd")
 
 
 def test_a_refused_definition_does_not_stop_the_others(broker):

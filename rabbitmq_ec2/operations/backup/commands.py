@@ -1,10 +1,10 @@
 """`rabbitmq-ec2 backup create`, `backup list` and `restore`."""
 
-import time
-from collections.abc import Callable
+import math
+from dataclasses import asdict
 from datetime import UTC, datetime
 from itertools import islice
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 from rich.filesize import decimal
@@ -14,20 +14,19 @@ from rabbitmq_ec2.node.backup.archive import DEFINITIONS, MESSAGES
 from rabbitmq_ec2.node.errors import NotYet
 from rabbitmq_ec2.operations.backup.catalog import Catalog, find_buckets
 from rabbitmq_ec2.operations.backup.create import create_backup
-from rabbitmq_ec2.operations.backup.plan import Plan, make_plan
-from rabbitmq_ec2.operations.backup.restore import restore_definitions, restore_messages
-from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
-from rabbitmq_ec2.operations.backup.target import Target, describe
-from rabbitmq_ec2.operations.cli import Env, Json, Yes, console, errors, progress_to, reported, show
+from rabbitmq_ec2.operations.backup.plan import Plan, Request, make_plan
+from rabbitmq_ec2.operations.backup.restore import Result, apply, default_mibps, verify
+from rabbitmq_ec2.operations.backup.scope import Scope
+from rabbitmq_ec2.operations.backup.screen import backup_row, plan_document, plan_lines
+from rabbitmq_ec2.operations.backup.stored import timestamp
+from rabbitmq_ec2.operations.backup.target import Target
+from rabbitmq_ec2.operations.cli import Env, Json, Yes, console, errors, progress_to, reported, show, sized
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.environment import find_environment
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
 backup_commands = typer.Typer(no_args_is_help=True, help="Take and list backups.")
-
-LISTED = 10
-"""Objects of one kind that a plan names. `--json` has all."""
 
 
 def _time(text: str) -> datetime:
@@ -46,6 +45,11 @@ From = Annotated[
     str | None,
     typer.Option("--from", metavar="BUCKET", help="Default: the cluster's bucket and its retained predecessors."),
 ]
+Vhost = Annotated[str | None, typer.Option(metavar="NAME", help="Only this virtual host.")]
+Queues = Annotated[
+    list[str] | None,
+    typer.Option("--queue", metavar="NAME", help="Only this queue of --vhost, with its messages. Repeatable."),
+]
 DefinitionsOnly = Annotated[bool, typer.Option("--definitions-only", help="Leave out the messages.")]
 
 
@@ -62,7 +66,13 @@ def create(env: Env = "local", definitions_only: DefinitionsOnly = False, as_jso
     at, count = timestamp(datetime.fromisoformat(state.good_at)), int(state.messages)
     line = f"saved the definitions{f' and {count:,} messages' if kind == MESSAGES else ''} as of {at}"
     document = {"saved": not state.empty, "time": at, "kind": kind, "messages": count}
-    show(document, as_json, ["nothing saved: no application has a queue or exchange" if state.empty else line])
+    line = "nothing saved: no application has a queue or exchange" if state.empty else line
+    show(document | {"missing": int(state.missing), "findings": state.findings}, as_json, [line, *state.findings])
+    if state.missing:
+        raise OperationError(
+            "the backup is saved, but lacks what could not be read",
+            "Fix or delete the objects that it names, and retry.",
+        )
 
 
 @backup_commands.command("list")
@@ -71,12 +81,14 @@ def list_backups(
     env: Env = "local",
     at: At = None,
     bucket: From = None,
+    vhost: Vhost = None,
+    queues: Queues = None,
     limit: Annotated[int, typer.Option(min=1, help="How many to show.")] = 20,
     as_json: Json = False,
 ) -> None:
     """List backups, newest first. With --from, the cluster need not exist."""
-    catalog = _catalog(Deployment(find_environment(env)), bucket)
-    rows = [_row(backup) for backup in islice(catalog.newest_first(at), limit)]
+    scope, catalog = _scope(vhost, queues), _catalog(Deployment(find_environment(env)), bucket)
+    rows = [backup_row(backup, scope) for backup in islice(catalog.newest_first(at), limit)]
     if rows and not as_json:
         table = Table("Time", "Cluster", "Vhosts", "Queues", "Messages", "Size", box=None, pad_edge=False)
         for row in rows:
@@ -84,7 +96,9 @@ def list_backups(
             table.add_row(row["time"], row["cluster_id"][:8], *counts, decimal(row["bytes"]))
         console.print(table)
     where = f"{'in' if rows else 'no backups in'} {', '.join(catalog.buckets)}"
-    show({"backups": rows}, as_json, [where, *(f"warning: {row['error']}" for row in rows if "error" in row)])
+    warnings = [row["error"] for row in rows if "error" in row]
+    warnings += [f"{row['time']}: {line}" for row in rows for line in row.get("missing", ())]
+    show({"backups": rows}, as_json, [where, *(f"warning: {line}" for line in warnings)])
 
 
 def _catalog(deployment: Deployment, bucket: str | None) -> Catalog:
@@ -92,96 +106,97 @@ def _catalog(deployment: Deployment, bucket: str | None) -> Catalog:
     return Catalog(deployment.aws.s3, buckets)
 
 
-def _row(backup: Backup) -> dict[str, Any]:
-    row = {"time": timestamp(backup.time), "kind": backup.kind, "cluster_id": backup.cluster_id, "bytes": backup.size}
-    try:
-        definitions = backup.definitions()
-    except OperationError as error:
-        return row | {"error": error.message}
-    row |= {name: len(definitions[name]) for name in ("vhosts", "queues")}
-    if backup.kind == MESSAGES:
-        row["messages"] = sum(backup.manifest.counts.values())
-    return row | {"rabbitmq": backup.manifest.rabbitmq, "bucket": backup.bucket}
+def _scope(vhost: str | None, queues: list[str] | None, into: str | None = None) -> Scope:
+    if "" in (vhost, into, *(queues or ())):
+        raise _bad_input("--vhost, --queue and --into need a name", "Check that your shell variables are set.")
+    if vhost is None and (queues or into):
+        raise _bad_input(
+            "--queue and --into need --vhost", "Name the virtual host in the backup. The default one is /."
+        )
+    return Scope(vhost, tuple(dict.fromkeys(queues or ())), into)
+
+
+def _bad_input(message: str, remedy: str) -> OperationError:
+    return OperationError(message, remedy, ExitCode.BAD_INPUT)
 
 
 @reported
 def restore(
     env: Env = "local",
     at: At = None,
-    vhost: Annotated[str | None, typer.Option(metavar="NAME", help="Restore only this virtual host.")] = None,
+    vhost: Vhost = None,
     definitions_only: DefinitionsOnly = False,
     bucket: From = None,
     force: Annotated[
-        bool, typer.Option("--force", help="Include deleted users and shovels, and messages if the cluster is not new.")
+        bool,
+        typer.Option(
+            "--force",
+            help="Include deleted users and shovels, and another cluster's messages even if this one is not new. "
+            "With --vhost and --at, also refill queues that are missing, or empty and without consumers.",
+        ),
     ] = False,
     yes: Yes = False,
     as_json: Json = False,
+    messages: Annotated[
+        bool, typer.Option("--messages", help="Also restore messages into a running cluster. Needs --at.")
+    ] = False,
+    queues: Queues = None,
+    into: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Restore --vhost into a new virtual host, for inspection.")
+    ] = None,
+    attempt: Annotated[
+        int, typer.Option(min=1, help="Raise it to add the same backup's messages again, after a second accident.")
+    ] = 1,
+    rate: Annotated[
+        float | None,
+        sized("mibps", "MiB/s of messages into a running cluster; 0 for no limit. Default: by the EFS throughput."),
+    ] = None,
 ) -> None:
-    """Restore missing definitions, and into a new cluster also messages. Overwrites nothing. Repeat it to resume."""
-    deployment, say = Deployment(find_environment(env)), progress_to(as_json)
+    """Restore missing definitions, and messages on request or into a new cluster. Repeat it to resume."""
+    if rate is not None and not 0 <= rate < math.inf:
+        raise _bad_input(f"--rate {rate} is not a speed", "Give MiB/s, or 0 for no limit.")
+    request = _request(_scope(vhost, queues, into), at, attempt, messages=messages, definitions_only=definitions_only)
+    deployment, say, result = Deployment(find_environment(env)), progress_to(as_json), Result()
     try:
+        catalog = _catalog(deployment, bucket)
         target = Target(broker_of(deployment), force=force)
-        plan = make_plan(_catalog(deployment, bucket), target, at, vhost, definitions_only=definitions_only)
-        for line in _plan_lines(plan):
+        plan = make_plan(catalog, target, request)
+        for line in plan_lines(plan, target):
             say(line)
-        if backup := plan.messages_from:
-            backup.verify(_progress(say, "messages verified", sum(backup.manifest.counts.values())))
-        refused = _apply(plan, target, say) if yes else []
-        if yes and not definitions_only and plan.definitions_from.cluster_id != target.cluster_id:
-            target.record_restore(vhost)
+        verify(plan, say)
+        if yes:
+            result = apply(
+                plan, target, request, default_mibps(deployment.environment.efs) if rate is None else rate, say
+            )
     except NotYet as error:
         raise OperationError(str(error), "Check `status`, then run the same command: it resumes.") from error
-    document = {
-        "applied": yes,
-        "definitions_from": _row(plan.definitions_from),
-        "messages_from": plan.messages_from and _row(plan.messages_from),
-        "definitions": [describe(section, item) for section, items in plan.create.items() for item in items],
-        "messages": [{"vhost": queue[0], "queue": queue[1], "count": count} for queue, count in plan.messages.items()],
-        "left_out": plan.left_out,
-        "refused": refused,
-    }
+    incomplete = plan.incomplete + result.refused
+    document = {"applied": yes, **plan_document(plan), **asdict(result), "incomplete": incomplete}
+    lines = [f"warning: {line}" for line in result.warnings]
+    if yes:
+        lines += [f"not restored: {line}" for line in plan.incomplete] + [f"refused: {line}" for line in result.refused]
     outcome = "restore complete" if yes else "dry run: nothing was changed. Add --yes to restore."
-    show(document, as_json, [f"refused: {line}" for line in refused] or [outcome])
-    if refused:
-        again = f"--force --at {timestamp(plan.definitions_from.time)}"
-        raise OperationError("RabbitMQ refused part of the restore", f"Fix the cause, then repeat it with {again}")
+    show(document, as_json, lines if yes and incomplete else [*lines, outcome])
+    if yes and incomplete:
+        raise OperationError("the restore is incomplete; everything else is restored", _remedy(plan, target, request))
 
 
-def _apply(plan: Plan, target: Target, say: Callable[[str], None]) -> list[str]:
-    progress = _progress(say, "definitions restored", sum(map(len, plan.create.values())))
-    refused = restore_definitions(target.broker, plan.create, progress)
-    if plan.messages_from and plan.resume_at:
-        progress = _progress(say, "messages restored", sum(plan.messages.values()))
-        refused += restore_messages(target.broker, plan.messages_from, plan.resume_at, progress)
-    return refused
+def _request(scope: Scope, at: datetime | None, attempt: int, *, messages: bool, definitions_only: bool) -> Request:
+    if messages and definitions_only:
+        raise _bad_input("--messages contradicts --definitions-only", "Use one of them.")
+    messages = messages or (bool(scope.queues or scope.into) and not definitions_only)
+    if messages and not (at or scope.into):
+        raise _bad_input(
+            "restoring messages needs --at, because the newest backup may have been taken after the accident",
+            "Add --at with a time just before the accident. `rabbitmq-ec2 backup list` shows the backups.",
+        )
+    if attempt > 1 and not messages:
+        raise _bad_input("--attempt is about messages", "Add --messages or --queue.")
+    return Request(scope, at, messages, definitions_only, attempt)
 
 
-def _plan_lines(plan: Plan) -> list[str]:
-    groups = [[describe(section, item) for item in items] for section, items in plan.create.items()]
-    groups.append([f"{count:,} messages: {' '.join(queue)}" for queue, count in plan.messages.items()])
-    coming = []
-    for group in groups:
-        coming += group[:LISTED] + ([f"  and {len(group) - LISTED:,} more (see --json)"] if group[LISTED:] else [])
-    return [
-        f"Definitions: backup {plan.definitions_from}",
-        *([f"Messages:    backup {plan.messages_from}"] if plan.messages_from else []),
-        "Will come back:",
-        *(f"  {line}" for line in coming or ["nothing is missing"]),
-        "Will not come back:",
-        *(f"  {line}" for line in [*plan.left_out, "exclusive and transient queues"]),
-        *([plan.hint] if plan.hint else []),
-    ]
-
-
-def _progress(say: Callable[[str], None], what: str, total: int) -> Callable[[int], None]:
-    """Prints a line every three seconds, and at the end."""
-    done, said_at = 0, time.monotonic()
-
-    def advance(count: int) -> None:
-        nonlocal done, said_at
-        done += count
-        if done == total or time.monotonic() - said_at > 3:
-            say(f"{what}: {done:,} of {total:,}")
-            said_at = time.monotonic()
-
-    return advance
+def _remedy(plan: Plan, target: Target, request: Request) -> str:
+    """Once a cluster counts as restored, a plain `restore` no longer selects its predecessor's backup."""
+    if request.messages or request.definitions_only or plan.definitions_from.cluster_id == target.cluster_id:
+        return "Fix the causes above, then repeat the command: it resumes, and adds nothing twice."
+    return f"Fix the causes above, then repeat it with --force --at {timestamp(plan.definitions_from.time)}"

@@ -6,13 +6,14 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice
 
 from rabbitmq_ec2.node.backup.archive import MESSAGES, Queue
-from rabbitmq_ec2.node.backup.definitions import Definitions, has_topology, identities
-from rabbitmq_ec2.node.cluster.limits import DELAYED
+from rabbitmq_ec2.node.backup.definitions import Definitions, identities
+from rabbitmq_ec2.node.backup.findings import DEFINITION
 from rabbitmq_ec2.node.cluster.releases import series
-from rabbitmq_ec2.node.machine.clock import parse_stamp
 from rabbitmq_ec2.operations.backup.catalog import Catalog
+from rabbitmq_ec2.operations.backup.replay import Consent, Replay, earlier_backup
+from rabbitmq_ec2.operations.backup.scope import Scope, of_vhost, queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
-from rabbitmq_ec2.operations.backup.target import Target, of_vhost, queue_path
+from rabbitmq_ec2.operations.backup.target import Target, moves_messages
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
 NEW_CLUSTER = timedelta(days=7)
@@ -22,6 +23,17 @@ SEARCHED, SEARCHED_FOR_HINT = 200, 10
 """How many backups are opened at most, to find a virtual host and to find an earlier state with more objects."""
 
 
+@dataclass(frozen=True)
+class Request:
+    """What the operator asked for. `messages`: explicitly, with --messages, --queue or --into."""
+
+    scope: Scope = field(default_factory=Scope)
+    at: datetime | None = None
+    messages: bool = False
+    definitions_only: bool = False
+    attempt: int = 1
+
+
 @dataclass
 class Plan:
     """What a restore does."""
@@ -29,66 +41,102 @@ class Plan:
     definitions_from: Backup
     create: Definitions
     left_out: list[str]
-    messages_from: Backup | None = None
-    resume_at: dict[Queue, int] = field(default_factory=dict)
-    """The queues that get messages, each with the number that it has received already."""
+    """Not asked for, or never restored."""
+    incomplete: list[str]
+    """Asked for, and will not come back."""
+    replay: Replay | None = None
     hint: str = ""
 
     @property
     def messages(self) -> dict[Queue, int]:
-        """How many each queue still gets."""
-        counts = self.messages_from.manifest.counts if self.messages_from else {}
-        return {queue: counts[queue] - done for queue, done in self.resume_at.items()}
+        """How many each queue still gets, besides its share of other queues' delayed messages."""
+        return {job.queue: left for job, left in (self.replay.jobs if self.replay else ()) if not job.only}
 
 
-def make_plan(
-    catalog: Catalog, target: Target, at: datetime | None, vhost: str | None, *, definitions_only: bool
-) -> Plan:
-    """Raises OperationError if there is no suitable backup."""
-    seen, now = catalog.first_seen(), datetime.now(UTC)
-    is_new = now - seen.pop(target.cluster_id, now) < NEW_CLUSTER and not target.was_restored(vhost)
+def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
+    """Raises OperationError if there is no suitable backup, or no place for its scope."""
+    scope, at, seen, now = request.scope, request.at, catalog.first_seen(), datetime.now(UTC)
+    is_new = now - seen.pop(target.cluster_id, now) < NEW_CLUSTER and not target.was_restored(scope.vhost)
     # A new cluster's own backups, taken after the loss, must not hide its predecessor's.
     clusters = [*reversed(seen), target.cluster_id] if is_new else [target.cluster_id, *reversed(seen)]
-    source = _choose(catalog, [""] if at else clusters, at, vhost)
+    source = _choose(catalog, [""] if at else clusters, at, scope)
     if not at and source.cluster_id in seen:
         _require_one_predecessor(catalog, source, seen[source.cluster_id])
     _require_compatible(source, target, messages=False)
-    plan = Plan(source, *target.compare(source, vhost))
-    if unknown := {item["type"] for item in plan.create["exchanges"]} - set(target.broker.exchange_types()):
-        raise OperationError(
-            f"the backup {source} has exchange types that this cluster lacks: {', '.join(sorted(unknown))}",
-            "Deploy the plugins that provide them, or restore other virtual hosts with --vhost.",
-            ExitCode.REFUSED,
-        )
-    if definitions_only:
+    _require_place(scope, target)
+    found = target.compare(source, scope.select(source.definitions()))
+    plan = Plan(source, found.create, found.left_out, found.incomplete)
+    for finding in filter(scope.concerns, source.manifest.findings):
+        if finding.kind == DEFINITION:
+            plan.incomplete.append(f"{finding}; {earlier_backup(source)}")
+    if request.definitions_only:
         plan.left_out.append("messages (--definitions-only)")
-    elif source.cluster_id == target.cluster_id:
-        plan.left_out.append("messages (this cluster took the backup, and may have delivered them since)")
+    elif not (consent := _consent(plan, target, request)):
+        plan.left_out.append("messages (this cluster may have delivered them since; --messages restores them)")
     elif backup := next(catalog.newest_first(source.time, cluster=source.cluster_id, kind=MESSAGES), None):
-        _add_messages(plan, backup, target, vhost, is_new=is_new)
+        _require_compatible(backup, target, messages=True)
+        is_recovery = is_new and source.cluster_id != target.cluster_id
+        running = not is_recovery or bool(scope.queues or scope.into) or request.attempt > 1
+        plan.replay = replay = Replay(backup, scope, consent, running, request.attempt)
+        replay.plan(target, queues_of(plan.create), at)
+        plan.left_out += [f"messages published after {timestamp(backup.time)}", *replay.left_out]
+        plan.incomplete += replay.incomplete
     else:
-        plan.left_out.append("messages (there is no message backup until then)")
-    plan.hint = "" if at else _hint(catalog, target, plan, vhost)
+        lines = plan.incomplete if request.messages else plan.left_out
+        lines.append("messages (there is no message backup until then)")
+    plan.hint = "" if at or scope.into else _hint(catalog, target, plan, scope)
     return plan
 
 
-def _choose(catalog: Catalog, clusters: list[str], at: datetime | None, vhost: str | None) -> Backup:
-    """The newest backup with queues or exchanges in the scope, or else the newest that has the scope at all."""
+def _consent(plan: Plan, target: Target, request: Request) -> Consent | None:
+    if request.messages:
+        return Consent.ALL
+    if plan.definitions_from.cluster_id != target.cluster_id:
+        return Consent.ALL if target.force else Consent.PREDECESSOR
+    # A deleted user's consumers are disconnected, so its queues look idle although nothing happened to them.
+    is_for_access = plan.create["users"] or any(map(moves_messages, plan.create["parameters"]))
+    return Consent.IDLE_QUEUES if target.force and request.at and request.scope.vhost and not is_for_access else None
+
+
+def _choose(catalog: Catalog, clusters: list[str], at: datetime | None, scope: Scope) -> Backup:
+    """The newest backup with queues or exchanges in the scope, or else the newest that has its virtual host at all."""
     for cluster in clusters:
         fallback = None
         for backup in islice(catalog.newest_first(at, cluster=cluster), SEARCHED):
-            found = of_vhost(backup.definitions(), vhost)
-            if has_topology(found):
+            # A backup that could not read the scope must say so, rather than silently give way to an older one.
+            if scope.is_in(definitions := backup.definitions()) or _lacks(backup, scope):
                 return backup
-            fallback = fallback or (backup if found["vhosts"] else None)
+            if not (fallback or scope.queues) and of_vhost(definitions, scope.vhost)["vhosts"]:
+                fallback = backup
         if fallback:
             return fallback
-    what = "backup" if vhost is None else f"recent backup with the virtual host {vhost}"
+    what = "backup" if scope.vhost is None else f"recent backup with {scope}"
     raise OperationError(
         f"there is no {what}{f' until {timestamp(at)}' if at else ''} in {', '.join(catalog.buckets)}",
         "See `rabbitmq-ec2 backup list`. Choose another time with --at, or another bucket with --from.",
         ExitCode.BAD_INPUT,
     )
+
+
+def _lacks(backup: Backup, scope: Scope) -> bool:
+    return any(finding.kind == DEFINITION and scope.concerns(finding) for finding in backup.manifest.findings)
+
+
+def _require_place(scope: Scope, target: Target) -> None:
+    if scope.into:
+        live = target.vhost(scope.into)
+        if live and (live.get("metadata") or {}).get("description") != scope.copy_description:
+            raise OperationError(
+                f"the virtual host {scope.into} exists, and is not a restored copy of {scope.vhost}",
+                "Give --into a name that is not in use: restore creates that virtual host.",
+                ExitCode.REFUSED,
+            )
+    elif scope.queues and scope.vhost and not target.vhost(scope.vhost):
+        raise OperationError(
+            f"the virtual host {scope.vhost} does not exist",
+            "Restore it first: run this command without --queue, and with --definitions-only.",
+            ExitCode.BAD_INPUT,
+        )
 
 
 def _require_one_predecessor(catalog: Catalog, source: Backup, since: datetime) -> None:
@@ -113,39 +161,12 @@ def _require_compatible(backup: Backup, target: Target, *, messages: bool) -> No
         )
 
 
-def _add_messages(plan: Plan, backup: Backup, target: Target, vhost: str | None, *, is_new: bool) -> None:
-    _require_compatible(backup, target, messages=True)
-    plan.messages_from = backup
-    plan.left_out.append(f"messages published after {timestamp(parse_stamp(backup.manifest.started_at))}")
-    created = {(item["vhost"], item["name"]) for item in plan.create["queues"]}
-    created |= {(x["vhost"], DELAYED + x["name"]) for x in plan.create["exchanges"] if x["type"] == "x-delayed-message"}
-    for queue, count in backup.manifest.counts.items():
-        if vhost not in (None, queue[0]):
-            continue
-        state = target.broker.get(queue_path(queue), dict) if target.broker.has(queue_path(queue)) else {}
-        is_begun = state.get("backup") == str(backup)
-        reason, done = "", state["restored"] if is_begun else 0
-        if not state and queue not in created:
-            reason = "the queue was deleted since, or is server-named"
-        elif state.get("backup") and not is_begun:
-            reason = f"it was restored from {state['backup']}"
-        elif state.get("occupied") and not done:
-            reason = (
-                f"they could push out live messages; delete the queue, then use --force --at {timestamp(backup.time)}"
-            )
-        elif not (is_begun or target.force or (is_new and not target.was_restored(queue[0]))):
-            reason = "this cluster is not new, and may have delivered them already; --force restores them"
-        if reason:
-            plan.left_out.append(f"{count:,} messages: {' '.join(queue)} ({reason})")
-        elif done < count:
-            plan.resume_at[queue] = done
-
-
-def _hint(catalog: Catalog, target: Target, plan: Plan, vhost: str | None) -> str:
+def _hint(catalog: Catalog, target: Target, plan: Plan, scope: Scope) -> str:
     """The newest backup may have been taken after the accident. Only the operator knows which deletion was one."""
     source = plan.definitions_from
     for earlier in islice(catalog.newest_first(source.time, cluster=source.cluster_id), SEARCHED_FOR_HINT):
         with suppress(OperationError):
-            if more := identities(target.compare(earlier, vhost)[0]) - identities(plan.create):
+            missing = target.compare(earlier, scope.select(earlier.definitions())).create
+            if more := identities(missing) - identities(plan.create):
                 return f"To include objects deleted before this backup ({len(more)}): --at {timestamp(earlier.time)}"
     return ""

@@ -1,49 +1,53 @@
 """The cluster that a restore adds to, and which of a backup's definitions it lacks."""
 
-import re
 from collections.abc import Collection, Iterator
-from typing import Any
+from dataclasses import dataclass, field
+from functools import cache
+
+import regex  # type: ignore[import-untyped]
 
 from rabbitmq_ec2.node.backup.archive import Queue
 from rabbitmq_ec2.node.backup.definitions import (
     IDENTITY,
     Definitions,
+    Index,
+    Item,
     cluster_id,
     export,
-    identities,
     identity,
     is_managed,
+    same,
 )
+from rabbitmq_ec2.node.backup.findings import Finding, printable
 from rabbitmq_ec2.node.backup.state import RESTORED
-from rabbitmq_ec2.node.cluster.broker import Broker, quoted
+from rabbitmq_ec2.node.cluster.broker import Broker
 from rabbitmq_ec2.node.cluster.rotation import USERS
+from rabbitmq_ec2.node.errors import Unreachable
+from rabbitmq_ec2.operations.backup.scope import queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup
+from rabbitmq_ec2.operations.backup.transfer import QueueState, describe, filled_queues, state_of
 
 _DELETING = {"expires", "message-ttl", "max-length", "max-length-bytes", "max-age"}
 """Policy keys that can delete messages as soon as they apply."""
 
-Item = dict[str, Any]
+MATCH_SECONDS = 1.0
+"""For one name. A pattern that needs more is backtracking exponentially."""
 
 
-def queue_path(queue: Queue) -> str:
-    """Of the plugin's restore endpoint."""
-    return f"message-backup/{quoted(queue[0])}/{quoted(queue[1])}"
+def named(*parts: str) -> str:
+    """Names for a line of output."""
+    return printable(" ".join(parts))
 
 
-def describe(section: str, item: Item) -> str:
-    """An object by its identifying fields only: the others can hold secrets."""
-    return f"{section}: {' '.join(str(item[field]) for field in IDENTITY[section] if item[field])}"
+@dataclass
+class Difference:
+    """Between a backup and the cluster. Each line names an object, and says why it is not restored."""
 
-
-def of_vhost(definitions: Definitions, vhost: str | None) -> Definitions:
-    """One virtual host with the users who have permissions in it; everything for None."""
-    if vhost is None:
-        return definitions
-    found = {name: [item for item in items if item.get("vhost") == vhost] for name, items in definitions.items()}
-    users = {item["user"] for item in found["permissions"] + found["topic_permissions"]}
-    found["vhosts"] = [item for item in definitions["vhosts"] if item["name"] == vhost]
-    found["users"] = [item for item in definitions["users"] if item["name"] in users]
-    return found
+    create: Definitions = field(default_factory=lambda: {section: [] for section in IDENTITY})
+    left_out: list[str] = field(default_factory=list)
+    """The live state takes precedence."""
+    incomplete: list[str] = field(default_factory=list)
+    """Missing, and impossible or unsafe to create."""
 
 
 class Target:
@@ -55,11 +59,26 @@ class Target:
             broker.get(RESTORED, dict)["value"] if broker.has(RESTORED) else {"all": False, "vhosts": []}
         )
         self.cluster_id = cluster_id(broker)
-        self.version, definitions = export(broker)
-        self._live = {identity(section, item): item for section, items in definitions.items() for item in items}
+        self.unreadable: list[Finding] = []
+        """Live objects that the broker cannot list."""
+        self.version, definitions = export(broker, self.unreadable.append)
+        self._live = Index(definitions)
+        self.queues = queues_of(definitions)
         self._managed = {user["name"] for user in definitions["users"] if is_managed(user)}
-        listed = broker.get("queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,messages", list)
-        self._filled = [(queue["vhost"], queue["name"]) for queue in listed if queue.get("messages")]
+        self._exchange_types = broker.exchange_types()
+        self._filled = cache(lambda vhost: filled_queues(broker, vhost))
+
+    def vhost(self, name: str) -> Item | None:
+        """Its definition, if it exists."""
+        return self._live.find("vhosts", {"name": name})
+
+    def queue(self, queue: Queue) -> QueueState | str | None:
+        """None if it does not exist, and the reason if it does not answer. Raises Unreachable if nothing does."""
+        try:
+            return state_of(self.broker, queue)
+        except Unreachable as error:
+            cluster_id(self.broker)
+            return str(error)
 
     def was_restored(self, vhost: str | None) -> bool:
         """From another cluster. The record outlives the virtual host. None asks about the whole cluster."""
@@ -70,28 +89,29 @@ class Target:
         change = {"all": True} if vhost is None else {"vhosts": sorted({vhost, *self._restored["vhosts"]})}
         self.broker.change("PUT", RESTORED, {"value": self._restored | change})
 
-    def compare(self, backup: Backup, vhost: str | None) -> tuple[Definitions, list[str]]:
-        """The objects to create, and a line for each that differs or is missing but will not be restored."""
-        saved = of_vhost(backup.definitions(), vhost)
+    def compare(self, backup: Backup, saved: Definitions) -> Difference:
+        """What the cluster lacks of `saved`, a part of the backup's definitions."""
         managed = {user["name"] for user in saved["users"] if is_managed(user) or self._logins(user["name"])}
-        missing: Definitions = {section: [] for section in IDENTITY}
-        left_out = []
+        found = Difference()
         for section, items in saved.items():
-            for key, item in {identity(section, one): one for one in self._renamed(section, items, managed)}.items():
+            for item in {identity(section, one): one for one in self._renamed(section, items, managed)}.values():
+                reason = ""
                 if section == "users" and item["name"] in managed:
                     reason = "" if self._logins(item["name"]) else "no longer declared"
-                elif key in self._live:
-                    reason = "" if self._live[key] == item else "the live one differs, and is kept"
+                elif live := self._live.find(section, item):
+                    reason = "" if same(live, item) else "the live one differs, and is kept"
                 elif self._is_revoked(backup, section, item):
                     reason = "it may have been deleted on purpose; --force restores it"
-                elif not (reason := self._danger(section, item)):
-                    missing[section].append(item)
+                elif obstacle := self._obstacle(section, item):
+                    found.incomplete.append(f"{describe(section, item)} ({obstacle})")
+                elif "user" not in item or self._will_have(item["user"], found.create):
+                    found.create[section].append(item)
                 if reason:
-                    left_out.append(f"{describe(section, item)} ({reason})")
-        users = self._live.keys() | identities({"users": missing["users"]})
-        for section in ("permissions", "topic_permissions"):
-            missing[section] = [one for one in missing[section] if identity("users", {"name": one["user"]}) in users]
-        return missing, left_out
+                    found.left_out.append(f"{describe(section, item)} ({reason})")
+        return found
+
+    def _will_have(self, user: str, created: Definitions) -> bool:
+        return bool(self._live.find("users", {"name": user})) or any(one["name"] == user for one in created["users"])
 
     def _renamed(self, section: str, items: list[Item], managed: Collection[str]) -> Iterator[Item]:
         """Permissions follow a managed user to the name that it has now. Those of a declared user are deployed."""
@@ -108,23 +128,33 @@ class Target:
         """Users and shovels that this cluster once had would regain access, or drain live queues."""
         if self.force or not (backup.cluster_id == self.cluster_id or self.was_restored(item.get("vhost"))):
             return False
-        moves_messages = item.get("component") in ("shovel", "federation-upstream")
-        return section == "users" or (moves_messages and identity("vhosts", {"name": item["vhost"]}) in self._live)
+        return section == "users" or (moves_messages(item) and self.vhost(item["vhost"]) is not None)
 
-    def _danger(self, section: str, item: Item) -> str:
+    def _obstacle(self, section: str, item: Item) -> str:
+        if section == "exchanges" and item["type"] not in self._exchange_types:
+            return f"this cluster lacks the exchange type {named(item['type'])}: deploy its plugin"
+        if section in ("policies", "parameters") and any(one.vhost == item["vhost"] for one in self.unreadable):
+            return "it could overwrite a live one, because the virtual host cannot be listed completely"
         if section != "policies" and item.get("component") != "operator_policy":
             return ""
         policy = dict(item.get("value", item))
-        if _DELETING.isdisjoint(dict(policy["definition"])):
+        if _DELETING.isdisjoint(dict(policy["definition"])) or not self.vhost(item["vhost"]):
             return ""
-        for vhost, name in self._filled:
-            if vhost == item["vhost"] and _may_match(policy["pattern"], name):
-                return f"it could delete live messages in {name}"
-        return ""
+        try:
+            filled = self._filled(item["vhost"])
+        except Unreachable as error:
+            return f"it could delete live messages, and the queues cannot be listed: {error}"
+        at_risk = next((name for name in filled if _may_match(policy["pattern"], name)), None)
+        return f"it could delete live messages in {named(at_risk)}" if at_risk else ""
+
+
+def moves_messages(item: Item) -> bool:
+    """Whether a definition is a shovel or a federation upstream."""
+    return item.get("component") in ("shovel", "federation-upstream")
 
 
 def _may_match(pattern: str, name: str) -> bool:
     try:
-        return bool(re.search(pattern, name))
-    except re.error:  # PCRE has more syntax than Python
+        return bool(regex.search(pattern, name, timeout=MATCH_SECONDS))
+    except (regex.error, ValueError, OverflowError, RecursionError, TimeoutError):  # PCRE has more syntax
         return True

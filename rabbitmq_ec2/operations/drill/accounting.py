@@ -63,7 +63,7 @@ def history(clients: Mapping[str, Ledger], stopped: float | None = None) -> Hist
         *totals,
         redelivered=sum(int(ledger.times_redelivered.sum()) for ledger in ledgers),
         duplicate=sum(int((ledger.times_delivered.clip(min=1) - 1).sum()) for ledger in ledgers),
-        out_of_order=sum(map(_out_of_order, ledgers)),
+        out_of_order=sum(map(out_of_order, ledgers)),
         reconnects=sum(int((ledger.opened.clip(min=1) - 1).sum()) for ledger in ledgers),
         missing=[f"{name}/{number}" for name, ledger in clients.items() for number in undelivered(ledger)],
         gap=max(filter(None, gaps), key=lambda gap: gap.seconds, default=None),
@@ -82,9 +82,11 @@ def _gap(client: str, confirmed: Array, stopped: float | None) -> Gap | None:
     return Gap(client, float(at[longest]), float(at[longest + 1]))
 
 
-def _out_of_order(ledger: Ledger) -> int:
+def out_of_order(ledger: Ledger, confirmed_before: float = np.inf) -> int:
+    """See `History.out_of_order`."""
     at = ledger.delivered[:, 0]
     ordered = (at > 0) & (ledger.times_published == 1) & (ledger.times_redelivered == 0) & (ledger.delay == 0)
+    ordered &= ledger.confirmed < confirmed_before
     arrivals = np.argsort(at[ordered], kind="stable")
     return int(np.count_nonzero(arrivals < np.maximum.accumulate(arrivals)))
 

@@ -22,11 +22,12 @@ CONSUMED = ("consumed", "delayed")
 class Application:
     """Nothing declares it but this constructor, so only a restore can bring it back."""
 
-    def __init__(self, deployment: Deployment, seed: int = 1) -> None:
+    def __init__(self, deployment: Deployment, seed: int = 1, longest_delay: float = PLAN.longest_delay) -> None:
         self.deployment = deployment
         self.name, self._password = f"drill-{secrets.token_hex(3)}", secrets.token_urlsafe()
         """Of its virtual host and its user."""
-        self.ledgers = {name: Ledger(replace(PLAN, delayed=100 * (name == "delayed"), seed=seed)) for name in QUEUES}
+        plan = replace(PLAN, seed=seed, longest_delay=longest_delay)
+        self.ledgers = {name: Ledger(replace(plan, delayed=100 * (name == "delayed"))) for name in QUEUES}
         self._threads: list[threading.Thread] = []
         here, rights = {"vhost": self.name}, {"user": self.name, "write": ".*", "read": ".*"}
         durable = {**here, "durable": True, "auto_delete": False}

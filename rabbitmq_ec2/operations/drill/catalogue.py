@@ -6,7 +6,7 @@ from functools import partial
 
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Fault
-from rabbitmq_ec2.operations.drill.faults.backups import restore_vhost, ten_backups
+from rabbitmq_ec2.operations.drill.faults.backups import lose_queues, restore_vhost, ten_backups
 from rabbitmq_ec2.operations.drill.faults.file_system import break_efs, insert_file_system, lose_efs, remove_file_system
 from rabbitmq_ec2.operations.drill.faults.flood import fill_delayed_exchange, fill_queue
 from rabbitmq_ec2.operations.drill.faults.growth import outgrow_throughput
@@ -84,6 +84,7 @@ QUICK = f"{NOTHING_LOST}; gap at most 10 s"
 SMOOTH = "gap at most 2 s, 5 s through the load balancer"
 HEALS = "recovers automatically; no confirmed message lost"
 UNNOTICED = "no client impact"
+RESTORED = "what was confirmed before the backup is restored once; no impact on other clients"
 
 DRILLS: Sequence[Drill] = (
     loss_drill("lose-one", "one node's power is cut", QUICK, lose(1), max_gap=10),
@@ -190,6 +191,8 @@ DRILLS: Sequence[Drill] = (
     Drill("roll-undrained", "the roll without draining, to compare", "no confirmed message lost", roll_undrained),
     Drill("ten-backups", "ten backups at seeded moments", f"all open; {UNNOTICED}", ten_backups, max_gap=2),
     Drill("restore-vhost", "a virtual host is deleted", f"it is restored; {UNNOTICED}", restore_vhost, max_gap=2),
+    Drill("purge-queue", "queues with a backlog are purged", RESTORED, lose_queues(delete=False), max_gap=2),
+    Drill("delete-queue", "queues with a backlog are deleted", RESTORED, lose_queues(delete=True), max_gap=2),
     Drill(
         "lose-everything",
         "all nodes and the file system are deleted",

@@ -1,24 +1,32 @@
-"""Backups under load, and a restore into the running cluster."""
+"""Backups under load, and restores into the running cluster."""
 
 import random
 import time
+from dataclasses import replace
 
 from rabbitmq_ec2.node.backup.archive import MESSAGES
 from rabbitmq_ec2.node.backup.definitions import export, identities
 from rabbitmq_ec2.node.cluster.limits import QUORUM_QUEUES
 from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.backup.create import create_backup
-from rabbitmq_ec2.operations.backup.stored import Backup
-from rabbitmq_ec2.operations.backup.target import describe, of_vhost
+from rabbitmq_ec2.operations.backup.scope import of_vhost
+from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
+from rabbitmq_ec2.operations.backup.transfer import describe
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.fast_amqp import Connection
+from rabbitmq_ec2.operations.drill.accounting import history, out_of_order
 from rabbitmq_ec2.operations.drill.application import Application
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
-from rabbitmq_ec2.operations.drill.faults import Options
+from rabbitmq_ec2.operations.drill.faults import Fault, Options
 from rabbitmq_ec2.operations.errors import OperationError
 
 DEFINITIONS_LIMIT = 300.0
 """Seconds from a change to its backup."""
+
+LATE_SECONDS = 10.0
+"""How long after its time, or after the restore, a delayed message may arrive."""
+
+LOST_QUEUES = ("delayed", "backlog", "classic")
 
 REMEDY = "See `rabbitmq-ec2 backup list` and the nodes' logs."
 
@@ -78,3 +86,83 @@ def restore_vhost(cluster: WatchedCluster, _: Options) -> None:
             raise OperationError(f"not restored as they were: {'; '.join(lost)}", REMEDY)
         Connection(application.address()).close()
         cluster.mark(f"its {len(identities(before))} objects are restored, and its user logs in")
+
+
+def lose_queues(*, delete: bool) -> Fault:
+    """Purges or deletes three of an application's queues while it publishes, and restores each of them twice."""
+
+    def fault(cluster: WatchedCluster, options: Options) -> None:
+        broker = broker_of(cluster.deployment)
+        # So that delayed messages come due before the backup, before the accident, before the restore and after it.
+        with Application(cluster.deployment, options.seed, longest_delay=60) as application:
+            application.start(consume=["consumed"])
+            time.sleep(10)
+            cluster.operation("backup", "create")
+            cluster.mark("a backup is taken")
+            backup = newest_backup(cluster, MESSAGES)
+            assert backup
+            time.sleep(5)
+            lost_at = time.time()
+            for name in LOST_QUEUES:
+                broker.change("DELETE", f"queues/{application.name}/{name}{'' if delete else '/contents'}", None, 60)
+            cluster.mark(f"three queues are {'deleted' if delete else 'purged'}")
+
+            def restore() -> None:
+                scope = ("--vhost", application.name, *(f"--queue={name}" for name in LOST_QUEUES))
+                cluster.operation("restore", *scope, "--at", timestamp(backup.time), "--yes")
+
+            restore()
+            restored_at = time.time()
+            application.start(publish=(), consume=LOST_QUEUES)
+            cluster.mark("they are restored")
+            cluster.figures["seconds_to_restore"] = round(restored_at - lost_at, 1)
+            restore()
+            cluster.mark("the restore is repeated")
+            problems = account_for_restore(cluster, application, backup.time.timestamp(), lost_at, restored_at)
+            for name, ledger in application.ledgers.items():
+                # A delayed message that came due before the restore ended may be both in its queue and in the backup.
+                once = (ledger.delay == 0) | (ledger.published + ledger.delay / 1000 > restored_at)
+                if twice := (once & (ledger.times_delivered[:, 0] > ledger.times_published)).sum():
+                    problems.append(f"{twice} messages came twice from {name}")
+            if problems:
+                raise OperationError("; ".join(problems), REMEDY)
+
+    return fault
+
+
+def account_for_restore(
+    cluster: WatchedCluster, application: Application, backup_at: float, lost_at: float, restored_at: float
+) -> list[str]:
+    """Ends the publishing, waits until the last delayed message is due, reports the counts, and returns what is wrong.
+
+    Only messages from the time between the backup and the restore may be lost.
+    """
+    for ledger in application.ledgers.values():
+        ledger.publish_until = min(ledger.publish_until, time.time())
+    delayed = application.ledgers["delayed"]
+    time.sleep(max(0, (delayed.published + delayed.delay / 1000).max() - time.time()) + LATE_SECONDS)
+    application.stop()
+    missing, restored = [], 0
+    for name, ledger in application.ledgers.items():
+        owed = (ledger.confirmed > 0) & ((ledger.confirmed < backup_at) | (ledger.published > restored_at))
+        missing += [f"{name}/{number}" for number in (owed & (ledger.times_delivered[:, 0] == 0)).nonzero()[0]]
+        restored += int(((ledger.published < lost_at) & (ledger.delivered[:, 0] >= restored_at)).sum())
+    due, arrived = delayed.published + delayed.delay / 1000, delayed.delivered[:, 0]
+    late = (arrived - due.clip(min=restored_at))[arrived >= restored_at]
+    account = history(application.ledgers)
+    cluster.accounts["application"] = replace(account, missing=missing)
+    cluster.figures |= {
+        "restored": restored,
+        "lost_since_backup": len(account.missing) - len(missing),
+        "duplicated": account.duplicate,
+        "due_after_restore": int(((due > restored_at) & (arrived > 0)).sum()),
+        "seconds_late_at_most": round(float(late.max(initial=0)), 1),
+    }
+    wrong = {
+        "messages confirmed before the backup or after the restore are lost": len(missing),
+        # Restored messages queue up behind those that were published after the accident.
+        "messages are out of order": sum(out_of_order(ledger, lost_at) for ledger in application.ledgers.values()),
+        "delayed messages came early": (late < -0.01).sum(),
+        "delayed messages came late": (late > LATE_SECONDS).sum(),
+    }
+    return [f"{count} {what}" for what, count in wrong.items() if count]

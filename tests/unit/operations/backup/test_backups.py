@@ -1,9 +1,9 @@
-"""From a node's backup, through the emulated S3, to the plan of a restore."""
+"""From a node's backup, through the emulated S3, to reading it."""
 
 import copy
 import io
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,10 +16,8 @@ from rabbitmq_ec2.node.backup.state import INTERVAL_TAG, RATE_TAG
 from rabbitmq_ec2.node.chores.back_up import BackUpMessages
 from rabbitmq_ec2.node.cluster.table import Table
 from rabbitmq_ec2.node.metrics.backups import backup_overdue
-from rabbitmq_ec2.operations.backup import plan as planning
 from rabbitmq_ec2.operations.backup.catalog import Catalog
-from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
-from rabbitmq_ec2.operations.backup.target import Target
+from rabbitmq_ec2.operations.backup.stored import Backup
 from rabbitmq_ec2.operations.errors import OperationError
 from tests.unit.node.fakes import DynamoDB, ManualClock
 
@@ -77,11 +75,6 @@ class Cluster:
     def backups(self):
         return list(Catalog(self.s3, ["backups"]).newest_first())
 
-    def plan(self, at=None, vhost=None, force=False):
-        return planning.make_plan(
-            Catalog(self.s3, ["backups"]), Target(self, force=force), at, vhost, definitions_only=False
-        )
-
 
 @pytest.fixture
 def cluster(aws, monkeypatch):
@@ -97,7 +90,6 @@ def cluster(aws, monkeypatch):
     )
     monkeypatch.setattr(take, "HTTPConnection", lambda *_, **__: connection)
     monkeypatch.setattr(take.logins, "stored", lambda *_: SimpleNamespace(username="", password=""))
-    monkeypatch.setattr(planning, "datetime", SimpleNamespace(now=lambda _: made.clock.now()))
     return made
 
 
@@ -144,90 +136,6 @@ def test_either_kind_of_backup_can_be_overdue(cluster):
         overdue.append(backup_overdue(cluster.host, since)["BackupOverdue"] // 60)
         cluster.back_up(kind)
     assert overdue == [225, 60, 0]
-
-
-@pytest.mark.parametrize("ending", ["whole restore", "vhost restore", "a week"])
-def test_a_cluster_gets_its_predecessors_messages_only_while_it_is_new(cluster, ending):
-    cluster.back_up(MESSAGES)
-    then, messages = cluster.clock.now(), {("shop", "orders"): 2}
-    cluster.start("new", queues=[queue("declared")])
-    cluster.back_up(MESSAGES)
-    assert cluster.plan().messages == messages
-    if ending == "a week":
-        cluster.clock.sleep(8 * 86400)
-    else:
-        Target(cluster).record_restore("shop" if ending == "vhost restore" else None)
-    assert cluster.plan(vhost="shop").definitions_from.cluster_id == "new"
-    assert cluster.plan().messages == cluster.plan(at=then).messages == {}
-    assert cluster.plan(at=then, force=True).messages == messages
-
-
-def test_a_failed_recovery_does_not_hide_the_cluster_that_was_lost(cluster):
-    cluster.back_up(MESSAGES)
-    then = cluster.clock.now()
-    cluster.start("failed", queues=[queue("declared")])
-    cluster.back_up(MESSAGES)
-    cluster.start("new")
-    with pytest.raises(OperationError, match=f"the one before with --at {timestamp(then)}"):
-        cluster.plan()
-
-
-def test_deleted_users_and_shovels_need_force(cluster):
-    deleted = {
-        "users": [{"name": "former", "tags": ["administrator"]}],
-        "permissions": [{"vhost": "shop", "user": "former"}],
-        "parameters": [{"vhost": "shop", "component": "shovel", "name": "drain"}],
-    }
-    cluster.definitions |= deleted
-    cluster.back_up()
-    cluster.definitions |= {name: [] for name in deleted}
-    assert not any(cluster.plan().create.values())
-    assert {name: items for name, items in cluster.plan(force=True).create.items() if items} == deleted
-
-
-def test_a_backup_after_the_accident_does_not_hide_the_one_before(cluster):
-    cluster.back_up(MESSAGES)
-    [before] = cluster.backups()
-    cluster.definitions["queues"] = [queue("other", "/"), queue("dead-letter")]
-    cluster.back_up()
-    assert cluster.plan().hint.endswith(f"--at {timestamp(before.time)}")
-    for plan in (cluster.plan(at=before.time), cluster.plan(vhost="shop")):
-        assert (plan.create["queues"], plan.messages) == ([queue("orders")], {})
-    with pytest.raises(OperationError, match="no backup until"):
-        cluster.plan(at=before.time - timedelta(seconds=1))
-
-
-def test_old_passwords_of_managed_users_never_come_back(cluster):
-    tags = {"monitoring": [], "orders": ["managed:x"], "revoked": ["managed:x"], "adopted": [], "manual": []}
-    cluster.definitions["users"] = [{"name": name, "tags": found} for name, found in tags.items()]
-    cluster.definitions["permissions"] = [{"vhost": "shop", "user": name} for name in tags]
-    cluster.back_up()
-    rotated = [{"name": name, "tags": ["managed:x"]} for name in ("orders-2", "adopted-2")]
-    cluster.start("new", users=[{"name": "monitoring-2", "tags": []}, *rotated])
-    plan = cluster.plan()
-    assert [user["name"] for user in plan.create["users"]] == ["manual"]
-    assert [item["user"] for item in plan.create["permissions"]] == ["manual", "monitoring-2"]
-    assert "users: revoked (no longer declared)" in plan.left_out
-
-
-def test_live_objects_and_messages_are_left_alone(cluster):
-    cluster.definitions["policies"] = [{"vhost": "shop", "name": "ttl", "pattern": "^o", "definition": {"expires": 1}}]
-    cluster.back_up(MESSAGES)
-    cluster.start("new", vhosts=cluster.definitions["vhosts"], queues=[queue("orders") | {"type": "stream"}])
-    cluster.api["queues"] = [queue("orders") | {"messages": 1}]
-    cluster.api["message-backup/shop/orders"] = {"backup": None, "restored": 0, "occupied": True}
-    plan = cluster.plan()
-    assert not any([*plan.create.values(), plan.messages])
-    for reason in ("the live one differs", "could delete live messages", "could push out live messages"):
-        assert reason in str(plan.left_out)
-
-
-@pytest.mark.parametrize("version", ["4.2.9", "4.5.0", "5.0.0"])
-def test_an_incompatible_rabbitmq_is_refused(cluster, version):
-    cluster.back_up(MESSAGES)
-    cluster.start("new", version)
-    with pytest.raises(OperationError, match=f"from RabbitMQ 4.3.6, and the cluster runs {version}"):
-        cluster.plan()
 
 
 def stored(content):

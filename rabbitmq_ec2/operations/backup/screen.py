@@ -1,0 +1,92 @@
+"""Backups and restore plans as text and as JSON."""
+
+from typing import Any
+
+from rabbitmq_ec2.node.backup.archive import MESSAGES
+from rabbitmq_ec2.node.cluster.limits import DELAYED
+from rabbitmq_ec2.operations.backup.plan import Plan
+from rabbitmq_ec2.operations.backup.replay import Replay
+from rabbitmq_ec2.operations.backup.scope import Scope, of_vhost
+from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
+from rabbitmq_ec2.operations.backup.target import Target, named
+from rabbitmq_ec2.operations.backup.transfer import describe
+from rabbitmq_ec2.operations.errors import OperationError
+
+LISTED = 10
+"""Objects of one kind that a plan names. `--json` has all."""
+
+DUPLICATES = "warning: messages that were consumed after the backup, or are still in their queue, return as duplicates."
+
+
+def backup_row(backup: Backup, scope: Scope) -> dict[str, Any]:
+    """What a backup holds of the scope, or why it cannot be read."""
+    row = {"time": timestamp(backup.time), "kind": backup.kind, "cluster_id": backup.cluster_id, "bytes": backup.size}
+    try:
+        definitions = of_vhost(backup.definitions(), scope.vhost)
+    except OperationError as error:
+        return row | {"error": error.message}
+    row["vhosts"] = len(definitions["vhosts"])
+    row["queues"] = sum(scope.has((item["vhost"], item["name"])) for item in definitions["queues"])
+    if backup.kind == MESSAGES:
+        row["messages"] = sum(count for queue, count in backup.manifest.counts.items() if scope.has(queue))
+    missing = [str(finding) for finding in backup.manifest.findings if finding.is_missing and scope.concerns(finding)]
+    return row | {"rabbitmq": backup.manifest.rabbitmq, "bucket": backup.bucket, "missing": missing}
+
+
+def plan_document(plan: Plan) -> dict[str, Any]:
+    """For `--json`."""
+    return {
+        "definitions_from": backup_row(plan.definitions_from, Scope()),
+        "messages_from": plan.replay and backup_row(plan.replay.backup, Scope()),
+        "definitions": [describe(section, item) for section, items in plan.create.items() for item in items],
+        "messages": [{"vhost": queue[0], "queue": queue[1], "count": count} for queue, count in plan.messages.items()],
+        "delayed_messages": _delayed(plan),
+        "left_out": plan.left_out + plan.incomplete,
+    }
+
+
+def plan_lines(plan: Plan, target: Target) -> list[str]:
+    """For people."""
+    groups = [[describe(section, item) for item in items] for section, items in plan.create.items()]
+    groups.append([f"{count:,} messages: {named(*queue)}" for queue, count in plan.messages.items()])
+    groups.append(
+        [
+            f"delayed messages for {named(one['vhost'], one['queue'])}, "
+            f"out of {one['at_most']:,} in the exchange {named(one['exchange'])}"
+            for one in _delayed(plan)
+        ]
+    )
+    coming = []
+    for group in groups:
+        coming += group[:LISTED] + ([f"  and {len(group) - LISTED:,} more (see --json)"] if group[LISTED:] else [])
+    return [
+        f"Definitions: backup {plan.definitions_from}",
+        *([f"Messages:    backup {plan.replay.backup}"] if plan.replay else []),
+        "Will come back:",
+        *(f"  {line}" for line in coming or ["nothing is missing"]),
+        "Will not come back:",
+        *(f"  {line}" for line in [*plan.incomplete, *plan.left_out, "exclusive and transient queues"]),
+        *(f"warning: in the running cluster: {finding}" for finding in target.unreadable),
+        *(_about_messages(plan.replay) if plan.replay else []),
+        *([plan.hint] if plan.hint else []),
+    ]
+
+
+def _about_messages(replay: Replay) -> list[str]:
+    lines = [DUPLICATES] if replay.jobs and not replay.scope.into else []
+    if replay.earlier:
+        lines.append(
+            f"{replay.earlier:,} messages of this backup are already restored, and are not added again. "
+            f"If they were lost a second time, use --messages --attempt {replay.attempt + 1}."
+        )
+    if replay.scope.vhost and not any(map(replay.scope.has, replay.backup.manifest.counts)):
+        lines.append(f"The backup has no messages of {replay.scope}. If it is from after the accident, lower --at.")
+    return lines
+
+
+def _delayed(plan: Plan) -> list[dict[str, Any]]:
+    return [
+        {"vhost": job.queue[0], "queue": job.only, "exchange": job.source[1].removeprefix(DELAYED), "at_most": left}
+        for job, left in (plan.replay.jobs if plan.replay else ())
+        if job.only
+    ]
