@@ -2,7 +2,7 @@
 
 Of a queue's ordinary policies only the one with the highest priority applies, so a team's own replaces any that came
 with the cluster. An operator policy applies besides it: RabbitMQ takes the smaller limit of the two, and the operator's
-`overflow`. Only an administrator sets these.
+`overflow`. They are meant for administrators, but the parameters API also accepts them from a policymaker.
 
 An operator policy knows no dead-letter exchange (`rabbit_policies.erl`, 4.0 to 4.3). So dead-lettering is an ordinary
 policy with the lowest priority, which a team's own hides: `hides_dead_lettering` tells which do.
@@ -39,8 +39,14 @@ QUORUM_QUEUES = "quorum-queues"
 """The name of their policies. The plugin copies the operator policy for each queue declared with `drop-head`
 (delayed_exchange/src/quorum_compat_overflow.erl)."""
 
-CLASSIC_QUEUES = "classic-queues"
-"""The name of their operator policy."""
+CLASSIC_QUEUES, STREAMS = "classic-queues", "streams"
+"""The names of their operator policies. The plugin copies the second for each stream that asks for a lower limit."""
+
+OF_PLUGIN = ("drop-head:", "stream-limit:", "stream-segment:")
+"""Begin the names of the policies that the plugin maintains for single queues."""
+
+BUDGET_TAG = "max-bytes="
+"""With a number, the tag of a virtual host that has a budget (delayed_exchange/src/vhost_budget.erl)."""
 
 DELAYED = "amq.delayed."
 """Begins the names of the queues in which delayed messages wait (delayed_exchange/). These were confirmed long ago, so
@@ -79,7 +85,7 @@ def operator_policies(queues: Queues) -> dict[str, Policy]:
         "holding-queues": _policy(_holding(), "quorum_queues", ABOVE_TEAMS, {**cap, "delivery-limit": -1}),
         "delayed-messages": _policy(_delayed(), "quorum_queues", ABOVE_TEAMS, delayed),
         DISCARD: _discard(),
-        "streams": _policy(".*", "streams", 0, {"max-length-bytes": queues.max_length_bytes}),
+        STREAMS: _policy(".*", "streams", 0, {"max-length-bytes": queues.max_length_bytes}),
         CLASSIC_QUEUES: _policy(".*", "classic_queues", 0, cap),
     }
 

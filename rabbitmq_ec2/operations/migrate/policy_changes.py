@@ -52,7 +52,8 @@ class Change:
 
 class _Broker:
     def __init__(self, regular: Sequence[Policy], operator: Sequence[Policy], series: Series) -> None:
-        lasting = [policy for policy in regular if not policy["name"].startswith(PREFIX)]
+        lasting = [policy for policy in regular if not policy["name"].startswith((PREFIX, *limits.OF_PLUGIN))]
+        operator = [policy for policy in operator if not policy["name"].startswith(limits.OF_PLUGIN)]  # see _implied
         self.regular, self.operator = Matcher(lasting, series), Matcher(operator, series)
 
     def outcomes(self, item: Mapping[str, Any], kind: str) -> tuple[list[dict[str, Any]], set[str]]:
@@ -61,7 +62,7 @@ class _Broker:
         found = []
         for regular, operator in product(*winners):
             definition = relevant(merged(regular["definition"], operator["definition"]), kind)
-            definition |= _implied(definition, item["arguments"], kind, operator["name"])
+            definition |= _implied(definition, item["arguments"], kind, regular, operator["name"])
             if definition not in found:
                 found.append(definition)
         return found, {policy["name"] for tied in winners if len(tied) > 1 and len(found) > 1 for policy in tied}
@@ -117,10 +118,15 @@ def _defaults(regular: Iterable[Policy], operator: Iterable[Policy]) -> dict[tup
     return found
 
 
-def _implied(definition: Mapping[str, Any], arguments: Mapping[str, Any], kind: str, operator: str) -> dict[str, Any]:
+def _implied(
+    definition: Mapping[str, Any], arguments: Mapping[str, Any], kind: str, regular: Policy, operator: str
+) -> dict[str, Any]:
     """What holds without a policy key, where the cluster's operator policies would override it."""
-    if kind == STREAM and "x-max-length-bytes" in arguments:
-        return {"max-length-bytes": definition.get("max-length-bytes", arguments["x-max-length-bytes"])}
+    if kind == STREAM and isinstance(own := arguments.get("x-max-length-bytes"), int):
+        # Any policy replaces the argument, except the cluster's cap: there the plugin applies the lower of the two.
+        applied = definition.get("max-length-bytes", own)
+        is_cap = operator == limits.STREAMS and "max-length-bytes" not in regular["definition"]
+        return {"max-length-bytes": min(own, applied) if is_cap else applied}
     if kind not in (CLASSIC, QUORUM):
         return {}
     if asked := arguments.get("x-overflow"):

@@ -208,9 +208,12 @@ def test_a_stream_keeps_its_retention(tool):
 
 
 def test_arguments_count_where_the_cluster_overrides_them(tool):
-    queues = [queue("log", queue_type="stream", max_length_bytes=5000), queue("newest", overflow="drop-head")]
-    _, named = tool(export_of(policies=[policy("cap", "", 0, {"max-length": 5})], queues=queues))
-    assert (named["queue log in /"], named["queue newest in /"]) == ("max-length-bytes 5000 -> 10737418240", "")
+    asked = {"log": 5000, "huge": 10**12, "raised": 5000}
+    queues = [queue(name, queue_type="stream", max_length_bytes=size) for name, size in asked.items()]
+    policies = [policy("cap", "", 0, {"max-length": 5}), policy("more", "^raised$", 1, {"max-length-bytes": 9000})]
+    _, named = tool(export_of(policies=policies, queues=[*queues, queue("newest", overflow="drop-head")]))
+    assert [named[f"queue {name} in /"] for name in ("log", "raised", "newest")] == ["", "", ""]
+    assert named["queue huge in /"] == "max-length-bytes 1000000000000 -> 10737418240"
 
 
 @pytest.mark.parametrize("pattern", [r"\Qa\E", "(", "^(a|aa)+$"])

@@ -1,0 +1,97 @@
+%% Keeps a stream near the lower of its own `x-max-length-bytes` and the cluster's cap.
+%%
+%% On a stream a policy overrides that argument, so a lower one needs an exemption (quorum_compat_overflow). And retention
+%% deletes only whole segments, of 500 MB by default. An operator policy cannot set their size, and no policy changes it
+%% once the stream exists.
+-module(quorum_compat_stream).
+-include_lib("rabbit_common/include/rabbit.hrl").
+-include_lib("rabbit_common/include/rabbit_framing.hrl").
+-export([declared/3, own_limit/1, prepare/1, adopt/2, fit_segments/1, remove_temporary/1, segment/2]).
+-calls([{osiris_log, directory, 1}]).
+
+-define(LIMIT, <<"max-length-bytes">>).
+-define(SEGMENT, <<"stream-max-segment-size-bytes">>).
+-define(TEMPORARY, "stream-segment:").
+%% Bytes: RabbitMQ's default, and the least that is chosen here. Each segment is two files on EFS.
+-define(DEFAULT_SEGMENT, 500_000_000).
+-define(MIN_SEGMENT, 100_000).
+-define(TIMEOUT, 5000).
+
+%% For each queue.declare of AMQP 0-9-1, before RabbitMQ handles it.
+declared(#'queue.declare'{passive = false, durable = true, exclusive = false, auto_delete = false, arguments = Args},
+         #resource{virtual_host = VHost, name = <<_, _/binary>>} = QName, User) ->
+    Complete = rabbit_amqqueue:augment_declare_args(VHost, true, false, false, Args),
+    rabbit_misc:table_lookup(Complete, <<"x-queue-type">>) =:= {longstr, <<"stream">>} andalso
+        not rabbit_amqqueue:exists(QName) andalso quorum_compat_overflow:prepare_stream(QName, Args, User);
+declared(_, _, _) -> false.
+
+%% No limit or one. As in plain RabbitMQ, a regular policy replaces the argument.
+own_limit(Q) ->
+    [Bytes || rabbit_policy:get(?LIMIT, amqqueue:set_operator_policy(Q, undefined)) =:= undefined,
+              {<<"x-max-length-bytes">>, _, Bytes} <- amqqueue:get_arguments(Q), is_integer(Bytes), Bytes >= 0].
+
+%% The size to use for a stream that asks for segments of this size.
+segment(Asked, Limit) when Asked =< Limit div 2 -> Asked;
+segment(Asked, Limit) -> min(Asked, max(Limit div 4, ?MIN_SEGMENT)).
+
+%% Before the stream is created, which is when RabbitMQ reads the size. A copy of its regular policy carries it until then.
+prepare(Q0) ->
+    #resource{virtual_host = VHost, name = Name} = amqqueue:get_name(Q0),
+    Temporary = <<?TEMPORARY, Name/binary>>,
+    rabbit_policy:lookup(VHost, Temporary) =:= not_found orelse rabbit_policy:delete(VHost, Temporary, ?INTERNAL_USER),
+    Q = rabbit_policy:set(Q0),
+    Policy = case amqqueue:get_policy(Q) of undefined -> []; Found -> Found end,
+    [rabbit_policy:set(VHost, Temporary, quorum_compat_overflow:pattern(Name),
+                       lists:keystore(?SEGMENT, 1, proplists:get_value(definition, Policy, []), {?SEGMENT, Size}),
+                       proplists:get_value(priority, Policy, 0) + 1, <<"streams">>, ?INTERNAL_USER)
+     || {Asked, Limit} <- sizes(Q), Size <- [segment(Asked, Limit)], Size =/= Asked].
+
+%% Takes and returns those seen once, whose stream may be just about to be created.
+remove_temporary(Seen) ->
+    Found = [{proplists:get_value(vhost, P), Name}
+             || P <- rabbit_policy:list(), <<?TEMPORARY, _/binary>> = Name <- [proplists:get_value(name, P)]],
+    [rabbit_policy:delete(VHost, Name, ?INTERNAL_USER) || {VHost, Name} = Key <- Found, lists:member(Key, Seen)],
+    Found -- Seen.
+
+%% Whether the limit may be enforced. Earlier releases let a stream outgrow it, and consumers may rely on what it holds.
+%% Such a stream stays as it is until it fits, or until an administrator creates its exemption.
+adopt(Q, IsExempt) ->
+    is_map_key(limited, amqqueue:get_options(Q)) orelse
+        (is_pid(amqqueue:get_pid(Q)) andalso (IsExempt orelse is_new(Q) orelse fits(Q)) andalso mark(Q)).
+
+mark(Q) ->
+    Mark = fun(Old) -> amqqueue:set_options(Old, (amqqueue:get_options(Old))#{limited => true}) end,
+    rabbit_amqqueue:update(amqqueue:get_name(Q), Mark) =/= not_found.
+
+%% Created while this code was running. Its id ends with that time (stream_name/1, rabbit_stream_queue.erl).
+is_new(Q) ->
+    Created = binary_to_integer(lists:last(string:split(iolist_to_binary(id(Q)), "_", trailing))),
+    Created > erlang:system_info(start_time) + erlang:time_offset().
+
+fits(Q) ->
+    Ask = fun(M, F, Args) -> erpc:call(amqqueue:qnode(Q), M, F, Args, ?TIMEOUT) end,
+    Segments = Ask(filelib, wildcard, [filename:join(Ask(osiris_log, directory, [id(Q)]), "*.segment")]),
+    Bytes = lists:sum(Ask(lists, map, [fun filelib:file_size/1, Segments])),
+    Segments =/= [] andalso lists:all(fun(Limit) -> Bytes =< Limit end, own_limit(Q) ++ [L || {_, L} <- sizes(Q)]).
+
+%% For a stream that was not declared over AMQP 0-9-1, or whose limit has changed a lot. Members read the size when they
+%% start, so this restarts the stream, as a leader change does.
+fit_segments(Q) ->
+    Current = maps:get(max_segment_size_bytes, amqqueue:get_type_state(Q), ?DEFAULT_SEGMENT),
+    [resize(Q, Size) || {Asked, Limit} <- sizes(Q), Size <- [segment(Asked, Limit)],
+                        (Size < Current andalso Current > Limit div 2) orelse (Size > Current andalso Current < Limit div 100),
+                        rabbit_queue_type:get_nodes(Q) -- rabbit_nodes:list_serving() =:= []].
+
+%% rabbit_stream_coordinator:update_config/2 leaves this key out. The restart copies it to the stream's record.
+resize(Q, Size) ->
+    logger:notice("Restarting ~ts with segments of ~b bytes", [rabbit_misc:rs(amqqueue:get_name(Q)), Size]),
+    {ok, ok, _} = rabbit_stream_coordinator:process_command({update_config, id(Q), #{max_segment_size_bytes => Size}}),
+    {ok, _} = rabbit_stream_coordinator:restart_stream(Q, #{preferred_leader_node => amqqueue:qnode(Q)}).
+
+%% The segment size and the limit that RabbitMQ would use, unless there is no limit.
+sizes(Q) ->
+    #{retention := Retention} = Conf = rabbit_stream_queue:update_stream_conf(Q, #{}),
+    [{Asked, Limit} || {max_bytes, Limit} <- Retention, is_integer(Limit),
+                       Asked <- [maps:get(max_segment_size_bytes, Conf, ?DEFAULT_SEGMENT)], is_integer(Asked)].
+
+id(Q) -> map_get(name, amqqueue:get_type_state(Q)).
