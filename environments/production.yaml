@@ -86,6 +86,11 @@ queues:                                 # per-queue limits; a full queue rejects
   max_length_bytes: 10737418240         # 10 GiB
   delivery_limit: 20
 
+virtual_host_limits:                    # for each team in virtual_hosts, which can set its own: docs/teams.md
+  max_queues: 200
+  max_connections: 500
+  # max_bytes: 20GiB                    # in all of a team's queues; above it, its publishers are refused
+
 alarms:
   recipients: [rabbitmq-on-call@example.com]    # each must confirm the SNS subscription
 

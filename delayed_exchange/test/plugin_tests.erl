@@ -101,6 +101,18 @@ batches_grow_up_to_their_limits_test_() ->
 an_error_reason_loses_what_could_be_a_message_test() ->
     ?assertEqual(badmatch, message_backup_reader:kind({{badmatch, <<"secret">>}, []})).
 
+%% ---- Limits ----
+
+a_segment_is_at_most_half_of_the_limit_and_never_larger_than_asked_test_() ->
+    [?_assertEqual(Size, quorum_compat_stream:segment(Asked, Limit))
+     || {Asked, Limit, Size} <- [{500_000, 1_000_000, 500_000}, {500_001, 1_000_000, 250_000}, {500_000, 0, 100_000},
+                                 {1000, 10, 1000}]].
+
+over_a_budget_only_the_smallest_consumed_queues_stay_open_test() ->
+    Queues = [{idle, {0, false}}, {backlog, {990, true}}, {replies, {0, true}}, {a, {60, true}}, {b, {50, true}}],
+    ?assertEqual(within, vhost_budget:verdict(1100, Queues)),
+    ?assertEqual({over, [replies, b]}, vhost_budget:verdict(1000, Queues)).
+
 %% ---- Parts ----
 
 a_part_that_is_off_stops_its_modules_only_test_() ->

@@ -166,6 +166,14 @@ class QueuesProps(TypedDict, total=False):
     delivery_limit: int
 
 
+class VirtualHostLimitsProps(TypedDict, total=False):
+    """What one team may use in total. A limit that is set nowhere does not apply."""
+
+    max_connections: int | None
+    max_queues: int | None
+    max_bytes: int | str | Size | None
+
+
 class QueueOverridesProps(TypedDict, total=False):
     """One virtual host's values for the top-level `queues` settings, with the same ranges."""
 
@@ -252,12 +260,13 @@ class DefinitionsProps(TypedDict, total=False):
 class VirtualHostProps(TypedDict, total=False):
     """One team's virtual host."""
 
+    max_connections: int | None
+    max_queues: int | None
+    max_bytes: int | str | Size | None
     owner: Required[str]
     default_queue_type: Literal["quorum", "classic", "stream"]
     queues: QueueOverridesProps
     dead_lettering: bool
-    max_connections: int | None
-    max_queues: int | None
     policies: Mapping[str, PolicyProps]
     monitoring: QueueMonitoringProps
     definitions: DefinitionsProps
@@ -336,6 +345,7 @@ class ClusterSettings(TypedDict, total=False):
     access: AccessProps
     broker: BrokerProps
     queues: QueuesProps
+    virtual_host_limits: VirtualHostLimitsProps
     virtual_hosts: Mapping[str, VirtualHostProps]
     users: Mapping[str, UserProps]
     alarms: AlarmsProps

@@ -19,12 +19,16 @@ def declarations(environment: Environment) -> Declarations:
     caps = Queues(**environment.queues.model_dump() | {"max_delayed_messages": environment.max_delayed_messages})
     return Declarations(
         caps,
-        {name: _virtual_host(vhost, caps) for name, vhost in environment.virtual_hosts.items()},
+        {
+            name: _virtual_host(vhost, caps, environment.virtual_host_limits)
+            for name, vhost in environment.virtual_hosts.items()
+        },
         {name: _user(user) for name, user in environment.users.items()},
     )
 
 
-def _virtual_host(vhost: teams.VirtualHost, caps: Queues) -> VirtualHost:
+def _virtual_host(vhost: teams.VirtualHost, caps: Queues, defaults: teams.VirtualHostLimits) -> VirtualHost:
+    vhost = vhost.model_copy(update={key: value for key, value in defaults if getattr(vhost, key) is None})
     maximums = {
         "max-connections": vhost.max_connections,
         "max-queues": None if vhost.max_queues is None else vhost.max_queues + _OWN_QUEUES,
@@ -40,6 +44,7 @@ def _virtual_host(vhost: teams.VirtualHost, caps: Queues) -> VirtualHost:
         queues={one.name: _queue(one) for one in vhost.definitions.queues},
         bindings=[one.model_dump(exclude={"vhost"}) for one in vhost.definitions.bindings],
         monitored_queues=sorted(vhost.monitoring.queues),
+        max_bytes=vhost.max_bytes,
     )
 
 

@@ -29,7 +29,7 @@ from rabbitmq_ec2.settings.fields import (
 from rabbitmq_ec2.settings.iam import Iam
 from rabbitmq_ec2.settings.instance_types import INSTANCE_TYPES, Architecture, InstanceType, memory_gib
 from rabbitmq_ec2.settings.network import Vpc
-from rabbitmq_ec2.settings.teams import Name, User, UserName, VirtualHost
+from rabbitmq_ec2.settings.teams import Name, User, UserName, VirtualHost, VirtualHostLimits
 from rabbitmq_ec2.settings.versions import Versions
 
 EMULATED_ACCOUNT = "123456789012"
@@ -238,6 +238,9 @@ class Environment(Section):
         default_factory=Broker, description="Extra plugins and rabbitmq.conf keys. A change replaces the nodes."
     )
     queues: Queues = Field(default_factory=Queues, description="Limits for every queue.")
+    virtual_host_limits: VirtualHostLimits = Field(
+        default_factory=VirtualHostLimits, description="For each entry of virtual_hosts that does not set its own."
+    )
     virtual_hosts: dict[Name, VirtualHost] = Field(
         default_factory=dict, description="Up to 200 virtual hosts, by name. Removing one keeps it and its messages."
     )

@@ -111,7 +111,29 @@ class QueueOverrides(Section):
     delivery_limit: int | None = Field(default=None, ge=1, le=1_000, description="See queues.delivery_limit.")
 
 
-class VirtualHost(Section):
+class VirtualHostLimits(Section):
+    """What one team may use in total. A limit that is set nowhere does not apply."""
+
+    max_connections: int | None = Field(
+        default=None, ge=0, le=1_000_000, description="0 to 1,000,000 connections, to contain a leak. Open ones stay."
+    )
+    max_queues: int | None = Field(
+        default=None,
+        ge=0,
+        le=1_000_000,
+        description="0 to 1,000,000 queues, to contain a leak. Each delayed exchange counts as one; the three "
+        "dead-letter queues do not count.",
+    )
+    max_bytes: int | None = Field(
+        default=None,
+        ge=1024**2,
+        le=1024**5,
+        description="Budget for the messages in all quorum and classic queues, 1 MiB to 1,024 TiB, to contain a "
+        "backlog. Above it, the team's publishers are refused. Needs RabbitMQ 4.3 or later.",
+    )
+
+
+class VirtualHost(VirtualHostLimits):
     """One team's virtual host."""
 
     owner: Name = Field(description="Whom to contact. The management UI shows it as the description.")
@@ -121,19 +143,6 @@ class VirtualHost(Section):
     queues: QueueOverrides = Field(default_factory=QueueOverrides, description="Overrides the cluster's queue limits.")
     dead_lettering: bool = Field(
         default=True, description="Keep rejected and poison messages in the queue dead-letter; false discards them."
-    )
-    max_connections: int | None = Field(
-        default=None,
-        ge=0,
-        le=1_000_000,
-        description="0 to 1,000,000 connections, to contain a leak. Open ones stay. Default: unlimited.",
-    )
-    max_queues: int | None = Field(
-        default=None,
-        ge=0,
-        le=1_000_000,
-        description="0 to 1,000,000 queues, to contain a leak. Each delayed exchange counts as one; the three "
-        "dead-letter queues do not count. Default: unlimited.",
     )
     policies: dict[Name, Policy] = Field(default_factory=dict, description="By name. Deleted when removed here.")
     monitoring: QueueMonitoring = Field(default_factory=QueueMonitoring, description="Per-queue metrics and alarms.")

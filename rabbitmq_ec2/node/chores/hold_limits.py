@@ -10,8 +10,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from rabbitmq_ec2.node.cluster.broker import Broker, quoted
+from rabbitmq_ec2.node.cluster.declarations import VirtualHost
 from rabbitmq_ec2.node.cluster.ledger import Key
 from rabbitmq_ec2.node.cluster.limits import (
+    BUDGET_TAG,
     CLASSIC_QUEUES,
     DEAD_LETTER,
     DISCARD,
@@ -25,7 +27,7 @@ from rabbitmq_ec2.node.cluster.limits import (
     policies,
     shields,
 )
-from rabbitmq_ec2.node.errors import Rejected
+from rabbitmq_ec2.node.errors import Rejected, Unreachable
 from rabbitmq_ec2.node.machine.journal import log
 from rabbitmq_ec2.node.reconcile.run import Run
 
@@ -41,20 +43,30 @@ class HoldLimits:
     def hold(self, run: Run) -> None:
         """Set what is missing. What cannot be set becomes a problem of `run`."""
         broker = run.broker
-        vhosts = [item["name"] for item in broker.get("vhosts?columns=name&disable_stats=true", list) if "name" in item]
+        listed = broker.get("vhosts?columns=name,tags&disable_stats=true", list)
+        tags = {item["name"]: item.get("tags") or [] for item in listed if "name" in item}
+        vhosts = list(tags)
         _enter(run, vhosts)
-        limits, ordinary = _policies(broker, "operator-policies"), _policies(broker, "policies")
+        limits, no_limits = _policies(run, "operator-policies", vhosts)
+        ordinary, no_ordinary = _policies(run, "policies", vhosts)
         self._warn(ordinary)
         for vhost in vhosts:
-            declared, caps = run.declared.virtual_hosts.get(vhost), operator_policies(run.declared.caps(vhost))
-            if not declared and Key("vhosts", vhost) in run.ledger.owned:
-                _keep_higher_caps(vhost, caps, limits)
-            with run.attempt(vhost=vhost):
-                _shield(broker, vhost, ordinary)
-            with run.attempt(vhost=vhost, is_cap=True):
-                _hold_limits(broker, vhost, caps, limits)
-            with run.attempt(vhost=vhost):
-                self._dead_letter(run, vhost, ordinary, keep=not declared or declared.dead_lettering)
+            declared = run.declared.virtual_hosts.get(vhost)
+            if vhost not in no_ordinary:
+                with run.attempt(vhost=vhost):
+                    _shield(broker, vhost, ordinary)
+            if vhost not in no_limits:
+                with run.attempt(vhost=vhost, is_cap=True):
+                    caps = operator_policies(run.declared.caps(vhost))
+                    if not declared and Key("vhosts", vhost) in run.ledger.owned:
+                        _keep_higher_caps(vhost, caps, limits)
+                    _hold_limits(broker, vhost, caps, limits)
+            if declared:
+                with run.attempt(vhost=vhost):
+                    _hold_budget(broker, vhost, declared, tags[vhost])
+            if vhost not in no_ordinary:
+                with run.attempt(vhost=vhost):
+                    self._dead_letter(run, vhost, ordinary, keep=not declared or declared.dead_lettering)
 
     def _dead_letter(self, run: Run, vhost: str, found: Policies, *, keep: bool) -> None:
         """Raises Unreachable where a team has used the names for something else. That is left as it is."""
@@ -128,6 +140,15 @@ def _hold_limits(broker: Broker, vhost: str, wanted: Mapping[str, Policy], found
         _set(broker, "operator-policies", vhost, name, policy)
 
 
+def _hold_budget(broker: Broker, vhost: str, declared: VirtualHost, tags: list[str]) -> None:
+    wanted = [tag for tag in tags if not tag.startswith(BUDGET_TAG)]
+    wanted += [f"{BUDGET_TAG}{declared.max_bytes}"] if declared.max_bytes else []
+    if set(wanted) != set(tags):
+        body = {"description": declared.owner, "default_queue_type": declared.default_queue_type}
+        broker.change("PUT", f"vhosts/{quoted(vhost)}", {**body, "tags": ",".join(wanted)})
+        log.info("virtual host %s: set max_bytes to %s", vhost, declared.max_bytes)
+
+
 def _demand_room(broker: Broker, vhost: str, cap: Mapping[str, Any]) -> None:
     """Raises Unreachable if a classic queue holds more than its new cap allows: RabbitMQ would drop the oldest.
 
@@ -143,10 +164,20 @@ def _demand_room(broker: Broker, vhost: str, cap: Mapping[str, Any]) -> None:
             )
 
 
-def _policies(broker: Broker, kind: str) -> Policies:
-    """Policies of one kind by virtual host and name."""
+def _policies(run: Run, kind: str, vhosts: list[str]) -> tuple[Policies, set[str]]:
+    """Policies of one kind by virtual host and name, and the virtual hosts whose policies cannot be listed."""
+    unlisted = set()
+    try:
+        items = run.broker.get(kind, list)
+    except Unreachable:
+        run.broker.get("whoami", dict)  # a broker that has stopped answering is not asked once for each team
+        items, unlisted = [], set(vhosts)
+        for vhost in vhosts:
+            with run.attempt(vhost=vhost, is_cap=kind == "operator-policies"):
+                items += run.broker.get(f"{kind}/{quoted(vhost)}", list)
+                unlisted.remove(vhost)
     keys = ("pattern", "apply-to", "priority", "definition")
-    return {(item["vhost"], item["name"]): {key: item[key] for key in keys} for item in broker.get(kind, list)}
+    return {(item["vhost"], item["name"]): {key: item.get(key) for key in keys} for item in items}, unlisted
 
 
 def _missing(found: Policies, vhost: str, wanted: Mapping[str, Policy]) -> list[tuple[str, Policy]]:

@@ -39,6 +39,8 @@ class VirtualHost:
     queues: Mapping[str, Item] = field(default_factory=dict)
     bindings: Sequence[Item] = ()
     monitored_queues: Sequence[str] = ()
+    max_bytes: int | None = field(default=None, repr=False)
+    """The budget for all its queues. Not in `repr`, whose digest tells an upgrade which virtual hosts have changed."""
 
 
 @dataclass(frozen=True)

@@ -98,4 +98,19 @@ def declarations_fit(environment: Environment) -> Iterator[Violation]:
         )
 
 
-TEAM_RULES = (usernames_are_free, users_name_declared_virtual_hosts, definitions_are_unambiguous, declarations_fit)
+def budgets_have_the_plugin(environment: Environment) -> Iterator[Violation]:
+    """Without the project's plugin, a budget would be ignored."""
+    places: dict[Path, int | None] = {("virtual_host_limits",): environment.virtual_host_limits.max_bytes}
+    places |= {("virtual_hosts", name): vhost.max_bytes for name, vhost in environment.virtual_hosts.items()}
+    for path, budget in places.items():
+        if budget and environment.versions.delayed_plugin is not None:
+            yield Violation((*path, "max_bytes"), "budgets need RabbitMQ 4.3 or later", "Upgrade, or remove this key.")
+
+
+TEAM_RULES = (
+    usernames_are_free,
+    users_name_declared_virtual_hosts,
+    definitions_are_unambiguous,
+    declarations_fit,
+    budgets_have_the_plugin,
+)

@@ -13,8 +13,9 @@ from rabbitmq_ec2.settings.declarations import declarations
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
 from rabbitmq_ec2.settings.load import load_environment
 
-LOCAL = yaml.safe_load((Path(__file__).parents[3] / "environments/local.yaml").read_text())
-BASE = yaml.safe_dump({key: value for key, value in LOCAL.items() if key not in ("virtual_hosts", "users")})
+ENVIRONMENTS = Path(__file__).parents[3] / "environments"
+LOCAL = yaml.safe_load((ENVIRONMENTS / "local.yaml").read_text())
+BASE = yaml.safe_dump({key: value for key, value in LOCAL.items() if not key.startswith(("virtual_", "users"))})
 
 
 @pytest.fixture
@@ -45,6 +46,31 @@ def test_a_team_inherits_what_it_does_not_set(declare):
         "shop": {"configure": ".*", "write": ".*", "read": ".*"},
         "/": {"configure": "", "write": "", "read": "^a"},
     }
+
+
+def test_limits_for_all_teams_apply_where_a_team_sets_none(declare):
+    shop = team("max_connections: 0")
+    assert declare(shop).virtual_hosts["shop"].limits == {"max-connections": 0}
+    found = declare(shop + "virtual_host_limits: {max_queues: 7, max_connections: 9, max_bytes: 2MiB}")
+    stored = Declarations.parse(found.packed()).virtual_hosts["shop"]
+    assert (stored.limits, stored.max_bytes) == ({"max-connections": 0, "max-queues": 10}, 2 * 1024**2)
+
+
+@pytest.mark.parametrize("name", ["local", "development", "staging", "production"])
+def test_shipped_environments_limit_every_team(name):
+    limits = load_environment(name, ENVIRONMENTS).virtual_host_limits
+    assert (limits.max_queues, limits.max_connections) == (200, 500)
+
+
+def test_a_budget_needs_the_plugin(tmp_path):
+    old = {"rabbitmq": "4.0.5", "erlang": "27.3.4.1", "delayed_plugin": "4.0.7"}
+    versions = LOCAL["versions"] | {
+        name: {"version": version, "source": "distribution"} for name, version in old.items()
+    }
+    file = LOCAL | {"versions": versions, "virtual_host_limits": {"max_bytes": "1GiB"}}
+    (tmp_path / "local.yaml").write_text(yaml.safe_dump(file))
+    with pytest.raises(EnvironmentErrors, match="budgets need RabbitMQ"):
+        load_environment("local", tmp_path)
 
 
 def test_arguments_keep_their_types_and_never_become_references(declare):

@@ -1,0 +1,285 @@
+"""Stream limits, budgets and declared policies (docs/teams.md, docs/queues.md), on two real brokers."""
+
+import pika
+import pytest
+from pika.exceptions import ChannelClosedByBroker
+
+from rabbitmq_ec2.lab.images.debian import DEBIAN
+from rabbitmq_ec2.lab.images.image import ensure_image
+from rabbitmq_ec2.lab.paths import cache_directory
+from rabbitmq_ec2.node.chores.hold_limits import HoldLimits
+from rabbitmq_ec2.node.reconcile.run import Run
+from rabbitmq_ec2.node.reconcile.topology import Topology
+from rabbitmq_ec2.operations.draft_teams.validation import as_environment
+from rabbitmq_ec2.operations.status.teams import team_status
+from rabbitmq_ec2.settings.declarations import declarations
+from tests.lab.apart.brokers import AMQP, plain_brokers
+from tests.lab.apart.test_queue_semantics import declare, depth, eventually, management, send, warnings_for
+
+pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("team limits")]
+
+MIB, BODY = 1024**2, b"x" * 100_000
+STREAM = {"x-queue-type": "stream"}
+
+PUBLISH_AMQP10 = """
+    {ok, Connection} = amqp10_client:open_connection(#{address => "127.0.0.1", port => PORT, container_id => <<"test">>,
+        hostname => <<"vhost:over">>, sasl => {plain, <<"guest">>, <<"guest">>}}),
+    {ok, Session} = amqp10_client:begin_session_sync(Connection),
+    {ok, Receiver} = amqp10_client:attach_receiver_link(Session, <<"receiver">>, <<"/queues/spare">>, settled),
+    {ok, Sender} = amqp10_client:attach_sender_link_sync(Session, <<"sender">>, <<"/queues/quorum">>),
+    receive {amqp10_event, {link, Sender, credited}} -> ok after 5000 -> error(no_credit) end,
+    ok = amqp10_client:send_msg(Sender, amqp10_msg:new(<<"tag">>, <<"x">>)),
+    Outcome = receive {amqp10_event, {link, Sender, {detached, Why}}} -> element(2, Why);
+                      {amqp10_disposition, Other} -> Other after 5000 -> none end,
+    {ok, _} = amqp10_client:get_msg(Receiver, 5000),
+    amqp10_client:close_connection(Connection),
+    Outcome.
+"""
+
+
+@pytest.fixture(scope="module")
+def brokers(tmp_path_factory):
+    image = ensure_image(cache_directory(), DEBIAN)
+    with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=2, cluster=10) as found:
+        yield found
+
+
+def deploy(brokers, vhost, **settings):
+    """What an agent does with one entry of `virtual_hosts`."""
+    declared = declarations(as_environment({"virtual_hosts": {vhost: {"owner": "team", **settings}}, "users": {}}))
+    run, topology = Run(management(brokers), declared), Topology(declared)
+    topology.read(run)
+    topology.apply(run, "vhosts", "vhost-limits")
+    HoldLimits().hold(run)
+    topology.apply(run, "queues", "policies")
+    assert run.problems == []
+
+
+def fill(channel, queue, count):
+    for _ in range(count):
+        channel.basic_publish("", queue, BODY)
+
+
+def kept(channel, stream):
+    """The bytes that a consumer can read."""
+    sizes, seen = [], -1
+    channel.basic_qos(prefetch_count=1000)
+    tag = channel.basic_consume(stream, lambda *got: sizes.append(len(got[3])), arguments={"x-stream-offset": "first"})
+    while len(sizes) > seen:
+        seen = len(sizes)
+        channel.connection.sleep(0.7)
+    channel.basic_cancel(tag)
+    return sum(sizes)
+
+
+def sweep(brokers):
+    """Twice, which also removes what is left over. The plugin does this every 10 s."""
+    brokers.evaluate("quorum_compat_overflow:reconcile(quorum_compat_overflow:reconcile([])).")
+
+
+def names(brokers, kind, vhost):
+    return {policy["name"] for policy in brokers.api("GET", f"{kind}/{vhost}") if ":" in policy["name"]}
+
+
+def is_refused(brokers, vhost, key, exchange="", number=1, **properties):
+    try:
+        with brokers.channel(number, vhost=vhost) as channel:
+            assert send(channel, key, exchange=exchange, **properties) == 1
+    except ChannelClosedByBroker as error:
+        assert f"virtual host '{vhost}' is over its budget of {MIB} bytes" in error.reply_text  # noqa: PT017
+        return True
+    return False
+
+
+# -- Streams --
+
+
+@pytest.mark.parametrize(
+    ("cap", "arguments", "limit"),
+    [
+        (1024 * MIB, {"x-max-length-bytes": 10**6, "x-stream-max-segment-size-bytes": 500_000}, 10**6),
+        (1024 * MIB, {"x-max-length-bytes": 10**6}, 10**6),
+        (MIB, {}, MIB),
+        (MIB, {"x-max-length-bytes": 10**9, "x-stream-max-segment-size-bytes": 10**8}, MIB),
+    ],
+    ids=["own limit and segments", "own limit", "cap", "cap below own limit"],
+)
+def test_a_stream_keeps_the_lower_limit_from_its_first_message(brokers, cap, arguments, limit):
+    deploy(brokers, "streams", queues={"max_length_bytes": cap})
+    with brokers.channel(vhost="streams") as channel:
+        for _ in range(2):  # redeclaring works
+            declare(channel, "a.b", STREAM | arguments)
+        fill(channel, "a.b", 63)
+        assert limit / 2 <= kept(channel, "a.b") <= limit * 1.5 + len(BODY)
+        channel.queue_delete("a.b")
+
+
+def test_a_stream_follows_its_limits_however_it_was_declared(brokers):
+    queues = [{"name": "s", "type": "stream", "arguments": {"x-max-length-bytes": 4 * MIB}}]
+    deploy(brokers, "declared", definitions={"queues": queues})
+    epoch = 'maps:get(epoch, amqqueue:get_type_state(element(2, rabbit_amqqueue:lookup({resource, <<"declared">>, queue, <<"s">>})))).'  # noqa: E501
+    with brokers.channel(vhost="declared") as channel:
+        for cap, limit in ((1024 * MIB, 4 * MIB), (MIB, MIB)):
+            deploy(brokers, "declared", queues={"max_length_bytes": cap})
+            sweep(brokers)
+            fill(channel, "s", 100)
+            assert limit / 2 <= kept(channel, "s") <= limit * 1.5 + len(BODY)
+        before = brokers.evaluate(epoch)
+        sweep(brokers)
+        assert brokers.evaluate(epoch) == before, "a stream that is in order is not restarted"
+    assert names(brokers, "operator-policies", "declared") == set()
+
+
+def test_a_regular_policy_replaces_the_argument_and_keeps_its_other_keys(brokers):
+    more = {"pattern": "^s$", "apply_to": "streams", "definition": {"max-length-bytes": 3 * MIB, "max-age": "1D"}}
+    deploy(brokers, "raised", policies={"more": more})
+    with brokers.channel(vhost="raised") as channel:
+        declare(channel, "s", STREAM | {"x-max-length-bytes": 100_000})
+        fill(channel, "s", 63)
+        assert 1.5 * MIB <= kept(channel, "s") <= 4.5 * MIB
+    sweep(brokers)
+    assert names(brokers, "policies", "raised") | names(brokers, "operator-policies", "raised") == set()
+
+
+# -- Declared policies --
+
+
+def test_a_policy_for_all_queues_keeps_poison_messages_and_still_applies_to_the_other_types(brokers):
+    policy = {"pattern": "", "apply_to": "queues", "definition": {"max-length": 3}}
+    deploy(brokers, "wide", policies={"short": policy})
+    with brokers.channel(vhost="wide") as channel:
+        declare(channel, "classic", {"x-queue-type": "classic"})
+        assert send(channel, "classic", 5) == 3
+        declare(channel, "quorum", {"x-delivery-limit": 0})
+        send(channel, "quorum")
+        channel.basic_reject(channel.basic_get("quorum")[0].delivery_tag)
+        eventually(lambda: depth(channel, "dead-letter") == 1)
+
+
+# -- Budgets --
+
+
+@pytest.fixture(scope="module")
+def filled(brokers):
+    """A team that is over its budget only by the sum of queues of all kinds, on two nodes."""
+    deploy(brokers, "other", max_bytes=MIB)
+    deploy(brokers, "over", max_bytes=MIB)
+    local = {"x-queue-leader-locator": "client-local"}
+    with brokers.channel(1, vhost="over") as one, brokers.channel(2, vhost="over") as two:
+        declare(one, "quorum", local)
+        declare(two, "classic", local | {"x-queue-type": "classic"})
+        declare(two, "newest", local | {"x-overflow": "drop-head", "x-max-length": 100})
+        declare(one, "stream", STREAM)
+        declare(one, "spare")
+        one.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+        one.queue_bind("spare", "later")
+        send(one, "spare", 20)
+        fill(one, "stream", 30)
+        for queue in ("quorum", "classic", "newest"):
+            fill(one, queue, 3)
+        one.basic_publish("later", "", BODY * 2, pika.BasicProperties(headers={"x-delay": 3_600_000}))
+    for number in (1, 2):
+        eventually(lambda: brokers.evaluate('vhost_budget:is_over(<<"over">>).', number) == "true")  # noqa: B023
+
+
+@pytest.fixture
+def over(brokers, filled):
+    with brokers.channel(vhost="over") as channel:
+        yield channel
+
+
+def test_only_that_teams_publishers_are_refused_and_nothing_is_dropped(brokers, over):
+    for number in (1, 2):
+        assert all(is_refused(brokers, "over", queue, number=number) for queue in ("quorum", "classic", "newest"))
+        assert is_refused(brokers, "over", "", "later", number, headers={"x-delay": 1000})
+        assert not is_refused(brokers, "over", "stream", number=number)
+        assert not is_refused(brokers, "other", "dead-letter", number=number)
+    assert [depth(over, queue) for queue in ("quorum", "classic", "newest")] == [3, 3, 3]
+
+
+def test_a_transaction_stores_nothing(brokers, over):
+    before = kept(over.connection.channel(), "stream")
+    with brokers.channel(vhost="over") as other:
+        channel = other.connection.channel()
+        channel.tx_select()
+        channel.basic_publish("", "stream", b"x")
+        channel.basic_publish("", "quorum", b"x")
+        with pytest.raises(ChannelClosedByBroker, match="over its budget"):
+            channel.tx_commit()
+    assert (kept(over.connection.channel(), "stream"), depth(over, "quorum")) == (before, 3)
+
+
+def test_an_amqp10_publisher_loses_only_its_link(brokers, over):
+    brokers.load("amqp10_client")
+    assert "amqp:resource-limit-exceeded" in brokers.evaluate(PUBLISH_AMQP10.replace("PORT", str(brokers.port(AMQP))))
+    assert depth(over, "quorum") == 3
+
+
+def test_consumers_can_forward_reply_and_dead_letter(brokers, over):
+    declare(over, "forwarded")
+    with brokers.channel(vhost="over") as worker:
+        worker.basic_reject(worker.basic_get("spare")[0].delivery_tag, requeue=False)
+        eventually(lambda: depth(over, "dead-letter") == 1)
+        assert send(worker, "forwarded") == 1
+        with pytest.raises(ChannelClosedByBroker, match="over its budget"):
+            send(worker, "forwarded")
+    with brokers.channel(vhost="over") as next_stage:
+        next_stage.basic_consume("forwarded", lambda *_: None, auto_ack=True)
+        eventually(lambda: not is_refused(brokers, "over", "forwarded"))
+        assert is_refused(brokers, "over", "quorum")
+
+
+def test_status_shows_use_by_team(brokers, over):
+    deploy(brokers, "over", max_bytes=MIB, max_connections=1, max_queues=50)
+    eventually(lambda: len(team_status(management(brokers))[1]) == 2)
+    teams, warnings = team_status(management(brokers))
+    [team] = [team for team in teams if team.vhost == "over"]
+    assert (team.owner, team.connections, team.max_queues, team.max_bytes) == ("team", 1, 53, MIB)
+    assert MIB < team.bytes < 1_110_000
+    assert [warning.partition(", so")[0] for warning in warnings] == [
+        "virtual host over: its queues hold more than max_bytes",
+        "virtual host over: it has reached max_connections",
+    ]
+    brokers.api("DELETE", "vhost-limits/over/max-connections")
+
+
+def test_draining_or_removing_the_budget_admits_publishers_again(brokers, over):
+    deploy(brokers, "over")
+    eventually(lambda: not is_refused(brokers, "over", "spare"))
+    deploy(brokers, "over", max_bytes=MIB)
+    eventually(lambda: is_refused(brokers, "over", "spare"))
+    assert [over.basic_get("quorum", auto_ack=True)[2] for _ in range(3)] == [BODY] * 3
+    eventually(lambda: not is_refused(brokers, "over", "quorum"))
+
+
+# -- Upgrades --
+
+
+@pytest.mark.drill
+def test_a_stream_that_outgrew_its_limit_before_the_upgrade_keeps_its_data_until_told(tmp_path):
+    def restart(*parts_off):
+        broker.evaluate("rabbit:stop().")
+        broker.kill(1)
+        broker.parts_off = parts_off
+        broker.start(1)
+        broker.wait()
+
+    with plain_brokers(ensure_image(cache_directory(), DEBIAN), tmp_path, count=1, cluster=11) as broker:
+        deploy(broker, "old")
+        restart("compatibility")
+        with broker.channel(vhost="old") as channel:
+            for stream, count in (("large", 40), ("small", 2)):
+                declare(channel, stream, STREAM | {"x-max-length-bytes": 10**6})
+                fill(channel, stream, count)
+        restart()
+        eventually(lambda: names(broker, "operator-policies", "old") == {"stream-limit:small"})
+        sweep(broker)
+        with broker.channel(vhost="old") as channel:
+            fill(channel, "large", 20)
+            assert kept(channel, "large") == 60 * len(BODY)
+            eventually(lambda: "asks for max-length-bytes 1000000" in warnings_for(broker, "large"))
+            policy = {"pattern": "^large$", "apply-to": "streams", "definition": {"max-length-bytes": 10**6}}
+            broker.api("PUT", "operator-policies/old/stream-limit:large", policy | {"priority": 1})
+            sweep(broker)
+            fill(channel, "large", 20)
+            assert 500_000 <= kept(channel, "large") <= 1_600_000
