@@ -14,6 +14,7 @@ from rabbitmq_ec2.node.chores.back_up import BackUpDefinitions, BackUpMessages
 from rabbitmq_ec2.node.chores.correct_raft_addresses import CorrectRaftAddresses
 from rabbitmq_ec2.node.chores.end_split import EndSplit
 from rabbitmq_ec2.node.chores.forget_raft_server import ForgetRaftServer
+from rabbitmq_ec2.node.chores.grow_streams import GrowStreams
 from rabbitmq_ec2.node.chores.keep_names import KeepNames
 from rabbitmq_ec2.node.chores.leave_cluster import LeaveCluster
 from rabbitmq_ec2.node.chores.lend_plugins import LendPlugins
@@ -36,7 +37,7 @@ from rabbitmq_ec2.node.chores.start_services import StartServices
 from rabbitmq_ec2.node.chores.tag_volume import TagVolume
 from rabbitmq_ec2.node.chores.turn_clients_away import TurnClientsAway
 from rabbitmq_ec2.node.cluster.logins import NotStored
-from rabbitmq_ec2.node.errors import NotYet, Refusal
+from rabbitmq_ec2.node.errors import Conflict, NotYet, Refusal
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.aws import AwsError
 from rabbitmq_ec2.node.machine.journal import log
@@ -45,14 +46,22 @@ from rabbitmq_ec2.node.machine.paths import Paths
 REPEATED_ERROR_SECONDS = 60.0
 """The same error of a chore is logged at most this often."""
 
+FAILING_SECONDS = 120.0
+"""A task that keeps failing for this long is reported to `status`. It outlasts a broker restart."""
+
+ERROR_LENGTH = 500
+
 
 @dataclass(frozen=True)
 class Chore:
-    """Something that the agent does every `seconds`. `effect` is made once and then called."""
+    """Something that the agent does every `seconds`. `effect` is made once and then called.
+
+    A call that returns False had nothing due, so it does not end a series of failures.
+    """
 
     name: str
     seconds: float
-    effect: Callable[[Host], Callable[[], None]]
+    effect: Callable[[Host], Callable[[], bool | None]]
     while_leaving: bool = True
     """Whether it goes on while the node waits for its turn to leave. What starts something again, or asks for another
     instance, must not."""
@@ -69,6 +78,7 @@ CHORES: Sequence[Chore] = (
     Chore("lost servers", 5, ForgetRaftServer),
     Chore("registration", 10, RegisterBroker),
     Chore("leaders", 15, SpreadLeaders),
+    Chore("streams", 60, GrowStreams, while_leaving=False),
     Chore("deliveries", 30, ReturnDeliveries),
     Chore("declarations", 2, ApplyDeclarations),
     Chore("plugins", 15, LendPlugins),
@@ -112,20 +122,29 @@ def agent(paths: Paths = Paths()) -> int:  # noqa: B008 - immutable
 def repeat(host: Host, chore: Chore) -> None:
     """Do a chore for ever, whatever happens to it."""
     effect, said, said_at = chore.effect(host), "", float("-inf")
+    failing_since: float | None = None
     while True:
-        if not rests(host, chore):
-            try:
-                effect()
-            except NotStored:
-                pass  # the first boot has not come that far
-            except (NotYet, OSError, *AwsError) as error:
-                if str(error) != said or host.clock.monotonic() - said_at > REPEATED_ERROR_SECONDS:
-                    log.warning("%s: %s", chore.name, error)
-                    said, said_at = str(error), host.clock.monotonic()
-            except Exception:  # a chore must not end for ever because of one surprise
-                log.exception("%s: unexpected error", chore.name)
-                host.clock.sleep(REPEATED_ERROR_SECONDS)
-        host.clock.sleep(chore.seconds)
+        failure, ran, pause = "", True, chore.seconds
+        try:
+            ran = rests(host, chore) or effect() is not False
+        except NotStored:
+            pass  # the first boot has not come that far
+        except (NotYet, OSError, *AwsError) as error:
+            failure = "" if isinstance(error, Conflict) else str(error) or repr(error)
+            if str(error) != said or host.clock.monotonic() - said_at > REPEATED_ERROR_SECONDS:
+                log.warning("%s: %s", chore.name, error)
+                said, said_at = str(error), host.clock.monotonic()
+        except Exception as error:  # a chore must not end for ever because of one surprise
+            log.exception("%s: unexpected error", chore.name)
+            failure, pause = repr(error), pause + REPEATED_ERROR_SECONDS
+        if failure:
+            failing_since = host.clock.monotonic() if failing_since is None else failing_since
+            if host.clock.monotonic() - failing_since >= FAILING_SECONDS:
+                host.failing_tasks[chore.name] = failure[:ERROR_LENGTH]
+        elif ran:
+            failing_since = None
+            host.failing_tasks.pop(chore.name, None)
+        host.clock.sleep(pause)
 
 
 def rests(host: Host, chore: Chore) -> bool:

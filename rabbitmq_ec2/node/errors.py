@@ -25,8 +25,16 @@ class NotYet(Exception):
     """Something did not answer or is not there yet. Whoever asked tries again later."""
 
 
+class Conflict(NotYet):
+    """An agent task did its work, except for what somebody else's object stands in the way of."""
+
+
 class Unreachable(NotYet):
     """RabbitMQ or Consul on this host does not answer, or answers with an error."""
+
+
+class ServerError(Unreachable):
+    """RabbitMQ answered, but failed while it handled this request. Other requests may work."""
 
 
 class Rejected(Unreachable):

@@ -80,6 +80,8 @@ class Host:
         """Whether writes to EFS have failed for so long that only another instance helps."""
         self.peer_silent_at = float("-inf")
         """When a peer's host last failed to answer. A short outage can fall between two runs of a slow chore."""
+        self.failing_tasks: dict[str, str] = {}
+        """The last error of each agent task that keeps failing."""
         self.leaving = threading.Event()
         """Set once this instance is to end. It is still a member like any other while it waits for its turn."""
         self.stopping = threading.Event()

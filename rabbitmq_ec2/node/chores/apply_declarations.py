@@ -10,7 +10,7 @@ from rabbitmq_ec2.node.cluster.declarations import REQUEST, Revision
 from rabbitmq_ec2.node.cluster.ledger import LEDGER, Ledger
 from rabbitmq_ec2.node.cluster.rotation import PROPAGATION
 from rabbitmq_ec2.node.cluster.table import ConditionFailed, Item
-from rabbitmq_ec2.node.errors import NotYet
+from rabbitmq_ec2.node.errors import Conflict, NotYet
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.reconcile.run import Problem, Run
 from rabbitmq_ec2.node.reconcile.topology import Topology
@@ -38,19 +38,19 @@ class ApplyDeclarations:
         self._due = float("-inf")
         self._revision = ""
 
-    def __call__(self) -> None:
+    def __call__(self) -> bool:
         host = self._host
         request = host.table.get(REQUEST)
         if not request or (request == self._request and "problems" in request and host.clock.monotonic() < self._due):
-            return
+            return False
         self._request, self._due = request, host.clock.monotonic() + DRIFT_SECONDS
         broker = host.broker("administrator")
         running = [name for name, runs in broker.running_nodes().items() if runs]
         if 2 * len(running) <= len(host.cluster.nodes) or min(running) != host.member:
-            return
+            return True
         revision = host.declarations.revision()
         if revision is None or revision.id != request["revision"]:
-            return  # a deployment is between its two writes
+            return False  # a deployment is between its two writes
         if revision.id != self._revision:
             self._begin(revision)
         run = Run(broker, revision.declared, Ledger.read(host.table), checkpoint=self._stop_if_replaced)
@@ -65,7 +65,8 @@ class ApplyDeclarations:
         if "problems" not in request:
             self._answer(self._blocking(run))
         if run.problems:
-            raise NotYet("; ".join(run.ledger.problems))
+            raise (Conflict if all(one.is_final for one in run.problems) else NotYet)("; ".join(run.ledger.problems))
+        return True
 
     def _stop_if_replaced(self) -> None:
         """Creating many virtual hosts takes minutes, and a rollback should not wait for that."""
@@ -86,12 +87,16 @@ class ApplyDeclarations:
     def _apply(self, run: Run, revision: Revision, *, has_succeeded: bool) -> None:
         self._topology.read(run)
         self._topology.apply(run, "vhosts", "vhost-limits")
-        self._limits.hold(run)
+        with run.attempt(step="limits"):
+            self._limits.hold(run)
         self._topology.apply(run, "exchanges", "queues", "bindings", "policies")
         is_recent = self._host.clock.now() - self._begun_at < PROPAGATION
-        self._users.apply(run, revision.secret_versions if is_recent else {})
+        listed = False
+        with run.attempt(step="users"):
+            self._users.apply(run, revision.secret_versions if is_recent else {})
+            listed = True
         # A deployment that is going to fail, or that another has replaced meanwhile, removes nothing.
-        if (has_succeeded or not self._blocking(run)) and self._host.declarations.revision() == revision:
+        if listed and (has_succeeded or not self._blocking(run)) and self._host.declarations.revision() == revision:
             self._topology.remove(run)
             self._users.remove(run)
             if not self._blocking(run):
@@ -99,13 +104,14 @@ class ApplyDeclarations:
                 run.ledger.applied = self._digests
 
     def _blocking(self, run: Run) -> list[Problem]:
-        """A conflict in a virtual host that this deployment does not change is only a warning."""
+        """A problem in a virtual host that this deployment does not change is only a warning."""
         changed = {name for name, digest in self._digests.items() if run.ledger.applied.get(name) != digest}
-        has_new_caps = _DEFAULTS in changed and _DEFAULTS in run.ledger.applied
+        is_first = _DEFAULTS not in run.ledger.applied
+        has_new_caps = _DEFAULTS in changed and not is_first
         return [
             one
             for one in run.problems
-            if not one.is_final or one.vhost is None or one.vhost in changed or (one.is_cap and has_new_caps)
+            if one.vhost in (None, *changed) or (one.is_cap and has_new_caps) or (is_first and not one.is_final)
         ]
 
     def _answer(self, problems: list[Problem]) -> None:

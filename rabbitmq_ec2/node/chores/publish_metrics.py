@@ -25,11 +25,13 @@ class PublishMetrics:
         self._host, self._minute = host, -1
         self._own, self._common = OwnMetrics(host), CommonMetrics(host)
 
-    def __call__(self) -> None:
+    def __call__(self) -> bool:
         minute = int(self._host.clock.now().timestamp() // 60)
-        if minute != self._minute:
-            self._minute = minute
-            self._host.aws.cloudwatch.put_metric_data(Namespace=names.NAMESPACE, MetricData=list(self._data()))
+        if minute == self._minute:
+            return False
+        self._minute = minute
+        self._host.aws.cloudwatch.put_metric_data(Namespace=names.NAMESPACE, MetricData=list(self._data()))
+        return True
 
     def _data(self) -> Iterator[MetricDatumTypeDef]:
         node = {names.NODE: self._host.node}

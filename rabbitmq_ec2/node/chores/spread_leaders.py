@@ -7,7 +7,7 @@ would lead every queue until the next boot.
 from __future__ import annotations
 
 from rabbitmq_ec2.node.cluster.whole import CatchUp, incomplete_queues, missing_nodes, uneven_leaders
-from rabbitmq_ec2.node.errors import Unreachable
+from rabbitmq_ec2.node.errors import ServerError, Unreachable
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.clock import Steady
 from rabbitmq_ec2.node.machine.journal import log
@@ -55,5 +55,7 @@ class SpreadLeaders:
             log.info("queue leaders are unbalanced: rebalancing")
             self._uneven.acted()
             broker.rebalance()
-        except Unreachable:
+        except Unreachable as error:
             self._uneven.note(False)
+            if isinstance(error, ServerError):
+                raise

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Callable
 from urllib.parse import quote
 
-from rabbitmq_ec2.node.errors import Rejected, Unreachable
+from rabbitmq_ec2.node.cluster import bert
+from rabbitmq_ec2.node.errors import Rejected, ServerError, Unreachable
 from rabbitmq_ec2.node.machine.loopback import Answer
 
 PORT, TLS_PORT = 15672, 15671
@@ -17,13 +19,16 @@ _NO_STATISTICS = "disable_stats=true"
 """The answer comes from the metadata store. Else RabbitMQ gathers the statistics of all nodes for every item, even if
 `columns` leaves them out (`rabbit_mgmt_util.erl`)."""
 
+_CRASHED = (500, 502)
+"""A load balancer answers 502 if RabbitMQ fails within a streamed response."""
+
 WITHOUT_LEADER = "health/checks/quorum-queues-without-elected-leaders/all-vhosts/"
 WITHOUT_MEMBER = "health/checks/node-is-quorum-critical"
 
 
 @dataclass(frozen=True)
 class QuorumQueue:
-    """A quorum queue; leader and members by RabbitMQ node name. `leader` is empty while there is none."""
+    """A quorum queue or stream; leader and members by RabbitMQ node name. `leader` is empty while there is none."""
 
     name: str
     vhost: str
@@ -35,25 +40,51 @@ class QuorumQueue:
 class Broker:
     """The API of one broker, reached by `request(method, path, body=..., timeout=...)`.
 
-    Raises Unreachable when there is no answer, or not the one that was asked for.
+    Raises Unreachable when there is no answer, or not the one that was asked for. No name or argument fails a
+    listing, except those of bindings and definitions: see `listings.py`.
     """
 
     def __init__(self, request: Callable[..., Answer]) -> None:
         self._request = request
 
     def get(self, path: str, kind: type = object) -> Any:
-        """What `/api/<path>` answers, which must be of this kind."""
-        answer = self._request("GET", f"/api/{path}", timeout=10)
+        """What `/api/<path>` answers, which must be of this kind. What JSON cannot carry comes as `bert.Escaped`."""
+        answer = self._read(path)
         if answer.status != 200 or not isinstance(answer.body, kind):
-            raise Unreachable(f"GET /api/{path}: HTTP {answer.status}: {str(answer.body)[:200]}")
+            raise _failure("GET", path, answer)
+        return answer.body
+
+    def optional_list(self, path: str) -> list[dict[str, Any]]:
+        """The list at `/api/<path>`; empty if there is no such path."""
+        answer = self._read(path)
+        if answer.status == 404:
+            return []
+        if answer.status != 200 or not isinstance(answer.body, list):
+            raise _failure("GET", path, answer)
         return answer.body
 
     def has(self, path: str) -> bool:
         """Whether `/api/<path>` exists."""
-        answer = self._request("GET", f"/api/{path}", timeout=10)
+        answer = self._read(path)
         if answer.status not in (200, 404):
-            raise Unreachable(f"GET /api/{path}: HTTP {answer.status}: {str(answer.body)[:200]}")
+            raise _failure("GET", path, answer)
         return answer.status == 200
+
+    def _read(self, path: str, timeout: float = 10) -> Answer:
+        """JSON, or else the format in which RabbitMQ can encode any object."""
+        answer = self._request("GET", f"/api/{path}", timeout=timeout)
+        if answer.status not in _CRASHED and (answer.status != 200 or _is_usable(answer.body)):
+            return answer
+        # Operator policies are listed only as JSON, but they are runtime parameters too.
+        source = re.sub(r"^operator-policies\b", "parameters/operator_policy", path)
+        again = self._request("GET", f"/api/{source}", timeout=timeout, accept=bert.MEDIA_TYPE)
+        try:
+            body = bert.decode(again.body if isinstance(again.body, bytes) else b"")
+        except ValueError:
+            return answer if answer.status in _CRASHED else Answer(500, "the response is not usable JSON")
+        if source != path:
+            body = [{**one, **one["value"]} for one in body] if isinstance(body, list) else {**body, **body["value"]}
+        return Answer(again.status, body)
 
     def serves(self, health_check_path: str) -> bool:
         """Whether the load balancers would find this node healthy."""
@@ -113,8 +144,13 @@ class Broker:
     def quorum_queues(self) -> list[QuorumQueue]:
         """All quorum queues; those of every virtual host for an administrator only. 40 ms of the broker's processor
         time for 1,000 of them, with statistics 190."""
+        return self.replicated_queues()[0]
+
+    def replicated_queues(self) -> tuple[list[QuorumQueue], list[QuorumQueue]]:
+        """All quorum queues and all streams, in one request."""
         found = self.get(f"queues?{_NO_STATISTICS}&columns=name,vhost,type,leader,members,online", list)
-        return [_quorum_queue(item) for item in found if item.get("type") == "quorum"]
+        queues = [_quorum_queue(item) for item in found if item.get("type") == "quorum"]
+        return queues, [_quorum_queue(item) for item in found if item.get("type") == "stream"]
 
     def without_leader(self, member: str, *, all_run: bool) -> list[str]:
         """The names of the quorum queues that nobody leads, as far as this broker, `member`, can tell.
@@ -144,11 +180,11 @@ class Broker:
         return {(item["virtual_host"], item["name"]) for item in found if item["type"] == "rabbit_quorum_queue"}
 
     def _findings(self, check: str) -> list[dict[str, Any]]:
-        answer = self._request("GET", f"/api/{check}", timeout=20)  # a leader may take 5 s to answer
+        answer = self._read(check, timeout=20)  # a leader may take 5 s to answer
         if answer.status in (200, 404):
             return []
         if answer.status != 503 or not isinstance(answer.body, dict) or "queues" not in answer.body:
-            raise Unreachable(f"GET /api/{check}: HTTP {answer.status}: {str(answer.body)[:200]}")
+            raise _failure("GET", check, answer)
         return list(answer.body["queues"])
 
     def quorum_status(self, vhost: str, name: str) -> list[dict[str, Any]]:
@@ -156,23 +192,15 @@ class Broker:
 
         RabbitMQ before 3.13.7 cannot be asked so, and answers as if there were none.
         """
-        return self._optional_list(f"/api/queues/quorum/{quoted(vhost)}/{quoted(name)}/status")
+        return self.optional_list(f"queues/quorum/{quoted(vhost)}/{quoted(name)}/status")
 
     def quorum_statuses(self) -> dict[tuple[str, str], list[dict[str, Any]]]:
         """The members' states and log indexes of all queues, by virtual host and name. Empty without our plugin."""
-        return {(item["vhost"], item["name"]): item["members"] for item in self._optional_list("/api/quorum-status")}
+        return {(item["vhost"], item["name"]): item["members"] for item in self.optional_list("quorum-status")}
 
     def plugin_status(self) -> list[dict[str, Any]]:
         """`node`, `parts` (each on, off or failed) and a recent `problem`, for each running node with our plugin."""
-        return self._optional_list("/api/plugin-status")
-
-    def _optional_list(self, path: str) -> list[dict[str, Any]]:
-        answer = self._request("GET", path, timeout=10)
-        if answer.status == 404:
-            return []
-        if answer.status != 200 or not isinstance(answer.body, list):
-            raise Unreachable(f"GET {path}: HTTP {answer.status}: {str(answer.body)[:200]}")
-        return answer.body
+        return self.optional_list("plugin-status")
 
     def grow(self, node: str) -> None:
         """Give every quorum queue a member on `node`. Needs an administrator."""
@@ -199,26 +227,47 @@ class Broker:
 
     def is_bound(self, vhost: str, exchange: str, queue: str) -> bool:
         """Whether both exist, and a binding between them."""
-        answer = self._request("GET", f"/api/{_binding(vhost, exchange, queue)}", timeout=10)
+        answer = self._read(_binding(vhost, exchange, queue))
         return answer.status == 200 and bool(answer.body)
 
     def peek(self, vhost: str, queue: str) -> bool:
         """Whether a queue has a message to give. It is given back, at its place, as delivered once more."""
-        path = f"/api/queues/{quoted(vhost)}/{quoted(queue)}/get"
+        path = f"queues/{quoted(vhost)}/{quoted(queue)}/get?columns=payload_bytes"  # JSON cannot hold every header
         body = {"count": 1, "ackmode": "ack_requeue_true", "encoding": "base64", "truncate": 1}
-        answer = self._request("POST", path, body=body, timeout=10)
+        answer = self._request("POST", f"/api/{path}", body=body, timeout=10)
         if answer.status != 200 or not isinstance(answer.body, list):
-            raise Unreachable(f"POST {path}: HTTP {answer.status}: {str(answer.body)[:200]}")
+            raise _refusal("POST", path, answer)
         return bool(answer.body)
 
     def change(self, method: str, path: str, body: Mapping[str, Any] | None, timeout: float = 10) -> None:
         """Change what is at `/api/<path>`."""
         answer = self._request(method, f"/api/{path}", body=body, timeout=timeout)
-        if 400 <= answer.status < 500:
-            reason = answer.body.get("reason", answer.body) if isinstance(answer.body, dict) else answer.body
-            raise Rejected(f"{method} /api/{path}: HTTP {answer.status}: {' '.join(str(reason).split())[:400]}")
         if answer.status not in (200, 201, 204):
-            raise Unreachable(f"{method} /api/{path}: HTTP {answer.status}: {str(answer.body)[:200]}")
+            raise _refusal(method, path, answer)
+
+
+def _refusal(method: str, path: str, answer: Answer) -> Unreachable:
+    if not 400 <= answer.status < 500:
+        return _failure(method, path, answer)
+    reason = answer.body.get("reason", answer.body) if isinstance(answer.body, dict) else answer.body
+    return Rejected(f"{method} /api/{path}: HTTP {answer.status}: {' '.join(str(reason).split())[:400]}")
+
+
+def _failure(method: str, path: str, answer: Answer) -> Unreachable:
+    kind = ServerError if answer.status in _CRASHED else Unreachable
+    return kind(f"{method} /api/{path}: HTTP {answer.status}: {str(answer.body)[:200]}")
+
+
+def _is_usable(body: Any) -> bool:
+    """Whether it was valid JSON, and is flat enough for code that recurses."""
+    if isinstance(body, str):
+        return False
+    level = [body] if isinstance(body, (dict, list)) else []
+    for _ in range(bert.MAX_DEPTH):
+        inner = (value for outer in level for value in (outer.values() if isinstance(outer, dict) else outer))
+        if not (level := [value for value in inner if isinstance(value, (dict, list))]):
+            return True
+    return False
 
 
 def _binding(vhost: str, exchange: str, queue: str) -> str:
@@ -234,4 +283,4 @@ def _quorum_queue(item: Mapping[str, Any]) -> QuorumQueue:
 
 def quoted(name: str) -> str:
     """A name as a part of a path; `/` is the name of a virtual host."""
-    return quote(name, safe="")
+    return quote(name.raw if isinstance(name, bert.Escaped) else name, safe="")

@@ -108,6 +108,8 @@ class Health:
     versions: dict[str, str] = field(default_factory=dict)
     drains_on_request: bool = False
     """False for agents before release 0.4, which drain only once their instance is terminating."""
+    failing_tasks: dict[str, str] = field(default_factory=dict)
+    """The last error of each agent task that keeps failing. No reason to replace the node: a team may be the cause."""
 
 
 @dataclass(frozen=True)

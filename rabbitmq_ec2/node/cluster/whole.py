@@ -17,6 +17,9 @@ from rabbitmq_ec2.node.cluster.consul import RAFT_PORT, GossipMember, RaftServer
 NAMED_QUEUES = 5
 """So many queues are named in a message; the others are counted."""
 
+MAX_GROWN_STREAM_MIB = 256
+"""The agent gives a larger stream no second replica: its publishers get no confirms until the copy is complete."""
+
 
 def no_majority(nodes: Iterable[str], running: Mapping[str, bool]) -> str | None:
     """Whether more than half of these nodes run. `running` is by RabbitMQ's own names."""

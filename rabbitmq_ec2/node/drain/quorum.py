@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Any
 
-from rabbitmq_ec2.node.cluster.broker import Broker, quoted
 from rabbitmq_ec2.node.cluster.whole import CatchUp, missing_nodes, named
 from rabbitmq_ec2.node.errors import NotYet
 from rabbitmq_ec2.node.host import Host
@@ -37,13 +35,9 @@ class Quorum:
             return None
         with contextlib.suppress(NotYet):
             if critical := broker.quorum_critical():
-                names = sorted(item["name"] for item in critical if not self._never_replicates(broker, item))
+                # Waiting for a stream that was declared with too few replicas would let one team block every update.
+                size, streams = len(self._host.cluster.node_names), broker.replicated_queues()[1]
+                short = {(stream.vhost, stream.name) for stream in streams if 0 < len(stream.members) < size}
+                names = sorted(item["name"] for item in critical if (item["virtual_host"], item["name"]) not in short)
                 return f"without this node, these would lose their majority: {named(names)}" if names else None
         return f"await_online_quorum_plus_one: {result.output[-200:] or 'no answer'}"
-
-    def _never_replicates(self, broker: Broker, item: dict[str, Any]) -> bool:
-        """A stream that was declared with too few replicas. Waiting for it would let one team block every update."""
-        if item["type"] != "rabbit_stream_queue":
-            return False
-        path = f"queues/{quoted(item['virtual_host'])}/{quoted(item['name'])}?disable_stats=true&columns=members"
-        return 0 < len(broker.get(path, dict).get("members", ())) < len(self._host.cluster.node_names)

@@ -49,9 +49,13 @@ def led_queues() -> list[QueueSize]:
     found = []
     for labels, values in samples.items():
         if "messages" in values:  # otherwise the queue would be reported as empty
-            of = {name: re.sub(r"\\(.)", r"\1", text) for name, text in _LABEL.findall(labels)}
+            of = {name: _unescaped(text) for name, text in _LABEL.findall(labels)}
             found.append(QueueSize(of.get("vhost", ""), of.get("queue", ""), **values))
     return found
+
+
+def _unescaped(label: str) -> str:
+    return re.sub(r"\\(.)", lambda found: "\n" if found[1] == "n" else found[1], label)
 
 
 def _text(path: str) -> str:

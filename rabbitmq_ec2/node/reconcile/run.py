@@ -13,9 +13,11 @@ from rabbitmq_ec2.node.cluster.ledger import Ledger
 from rabbitmq_ec2.node.errors import Refusal, Rejected, Unreachable
 from rabbitmq_ec2.node.machine.aws import AwsError
 
+_UNEXPECTED_DATA = (AttributeError, LookupError, TypeError, ValueError)
+
 
 class Problem(NamedTuple):
-    """`is_final`: RabbitMQ refused it, as opposed to not answering. `vhost` is None for a user's problem."""
+    """`is_final`: RabbitMQ refused it, as opposed to not answering. `vhost` is None if it is about none."""
 
     text: str
     vhost: str | None
@@ -37,11 +39,14 @@ class Run:
     """Virtual host, exchange and queue of the bindings that this pass has seen. Others may exist too."""
 
     @contextmanager
-    def attempt(self, *, vhost: str | None = None, user: str = "", is_cap: bool = False) -> Iterator[None]:
+    def attempt(
+        self, *, vhost: str | None = None, user: str = "", step: str = "", is_cap: bool = False
+    ) -> Iterator[None]:
         """Record a failure and go on, so that one team's mistake does not hold up the others."""
         self.checkpoint()
         try:
             yield
-        except (Unreachable, Refusal, *AwsError) as error:
-            subject = f"user {user}" if vhost is None else f"virtual host {vhost}"
-            self.problems.append(Problem(f"{subject}: {error}", vhost, isinstance(error, (Rejected, Refusal)), is_cap))
+        except (Unreachable, Refusal, *AwsError, *_UNEXPECTED_DATA) as error:
+            subject = step or (f"user {user}" if vhost is None else f"virtual host {vhost}")
+            text = repr(error) if isinstance(error, _UNEXPECTED_DATA) else str(error)
+            self.problems.append(Problem(f"{subject}: {text}", vhost, isinstance(error, (Rejected, Refusal)), is_cap))

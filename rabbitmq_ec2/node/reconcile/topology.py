@@ -5,15 +5,15 @@ Checking for drift takes one request for each kind of object in use, whatever th
 
 from __future__ import annotations
 
-import contextlib
 import json
 from collections.abc import Iterator
 
+from rabbitmq_ec2.node.cluster import listings
 from rabbitmq_ec2.node.cluster.broker import Broker, quoted
 from rabbitmq_ec2.node.cluster.declarations import Declarations
 from rabbitmq_ec2.node.cluster.ledger import HOLD_MESSAGES, Key
 from rabbitmq_ec2.node.cluster.table import Item
-from rabbitmq_ec2.node.errors import Rejected, Unreachable
+from rabbitmq_ec2.node.errors import Rejected
 from rabbitmq_ec2.node.machine.journal import log
 from rabbitmq_ec2.node.reconcile.run import Run
 
@@ -34,45 +34,44 @@ class Topology:
     def __init__(self, declared: Declarations) -> None:
         self.wanted = dict(_wanted(declared))
         self._found: dict[Key, Item] = {}
-        self._unlisted: set[tuple[str, str]] = set()
-        """Kind and virtual host of the objects whose state is unknown."""
+        self._unlisted: set[Key] = set()
+        """Declared or owned objects whose state is unknown."""
         self._equivalent: dict[Key, Item] = {}
         """Queues and exchanges that differ from their declaration only in ways that RabbitMQ ignores."""
 
     def read(self, run: Run) -> None:
         """List what exists, and forget what is neither declared nor there."""
-        kinds = {key.kind for key in (*self.wanted, *run.ledger.owned)} - {"users"}
-        self._found = {key: item for kind in kinds - {"bindings"} for key, item in _existing(run.broker, kind)}
-        self._unlisted = set()
-        if "bindings" in kinds:
-            self._read_bindings(run)
-            run.listed_routes = {
-                (key.vhost, item["source"], item["destination"])
-                for key, item in self._found.items()
-                if key.kind == "bindings" and item["destination_type"] == "queue"
-            }
-        gone = run.ledger.owned - self._found.keys() - self.wanted.keys()
-        run.ledger.owned -= {key for key in gone if key.kind in kinds and key[:2] not in self._unlisted}
+        known = {key for key in (*self.wanted, *run.ledger.owned) if key.kind != "users"}
+        self._found, self._unlisted = {}, set(known)
+        for kind in sorted({key.kind for key in known}):
+            with run.attempt(step=f"listing {kind}"):
+                keys = {key for key in known if key.kind == kind}
+                if kind == "bindings":
+                    keys = self._read_bindings(run, keys)
+                else:
+                    self._found.update(_existing(run.broker, kind))
+                self._unlisted -= keys
+        run.ledger.owned -= known - self._found.keys() - self.wanted.keys() - self._unlisted
 
-    def _read_bindings(self, run: Run) -> None:
-        """Any client can create a binding that RabbitMQ fails to list (`rabbit_mgmt_format:pack_binding_props/2`)."""
-        with contextlib.suppress(Unreachable):
-            self._found.update(_existing(run.broker, "bindings"))
-            return
-        for vhost in {key.vhost for key in (*self.wanted, *run.ledger.owned) if key.kind == "bindings"}:
-            if Key("vhosts", vhost) in self._found:
-                with run.attempt(vhost=vhost):
-                    try:
-                        self._found.update(_existing(run.broker, "bindings", f"/{quoted(vhost)}"))
-                    except Unreachable as error:
-                        self._unlisted.add(("bindings", vhost))
-                        raise Rejected(f"{error} (does a binding have both arguments and a ~ in its key?)") from error
+    def _read_bindings(self, run: Run, keys: set[Key]) -> set[Key]:
+        """Returns those of `keys` whose state is known."""
+        sources = {key: (key.vhost, json.loads(key.name)[0]) for key in keys}
+        listed, unlisted = listings.bindings(run.broker, set(sources.values()))
+        for item in listed:
+            if item["source"]:
+                self._found[_binding_key(item["vhost"], item)] = item
+                if item["destination_type"] == "queue":
+                    run.listed_routes.add((item["vhost"], item["source"], item["destination"]))
+        for exchange in unlisted:
+            with run.attempt(vhost=exchange[0]):
+                raise Rejected(listings.unlisted_text(exchange))
+        return {key for key in keys if sources[key] not in unlisted}
 
     def apply(self, run: Run, *kinds: str) -> None:
         """Create or correct the objects of these kinds, in this order."""
         for kind in kinds:
             for key, body in self.wanted.items():
-                if key.kind == kind and key[:2] not in self._unlisted and not self._matches(key, body):
+                if key.kind == kind and key not in self._unlisted and not self._matches(key, body):
                     with run.attempt(vhost=key.vhost):
                         self._put(run, key, body)
 
@@ -117,17 +116,15 @@ def _wanted(declared: Declarations) -> Iterator[tuple[Key, Item]]:
         yield from ((_binding_key(vhost, binding), binding) for binding in one.bindings)
 
 
-def _existing(broker: Broker, kind: str, below: str = "") -> Iterator[tuple[Key, Item]]:
-    for item in broker.get(kind + below + _QUERIES.get(kind, ""), list):
+def _existing(broker: Broker, kind: str) -> Iterator[tuple[Key, Item]]:
+    for item in broker.get(kind + _QUERIES.get(kind, ""), list):
         if kind == "vhosts":
             if "name" in item:  # missing while it is being deleted
                 yield Key(kind, item["name"]), item
         elif kind == "vhost-limits":
             yield from ((Key(kind, item["vhost"], name), {"value": n}) for name, n in dict(item["value"]).items())
-        elif kind != "bindings":
+        else:
             yield Key(kind, item["vhost"], item["name"]), item
-        elif item["source"]:
-            yield _binding_key(item["vhost"], item), item
 
 
 def _binding_key(vhost: str, binding: Item) -> Key:

@@ -18,7 +18,7 @@ from urllib3.util import Retry
 from messaging.pika_publisher import connection_parameters
 from rabbitmq_ec2.node.cluster.broker import Broker
 from rabbitmq_ec2.node.errors import Unreachable
-from rabbitmq_ec2.node.machine.loopback import Answer
+from rabbitmq_ec2.node.machine.loopback import CUT_OFF, Answer, decoded
 from rabbitmq_ec2.operations.clients.deployment import Credentials, Deployment
 from rabbitmq_ec2.operations.clients.trust import CA_BUNDLE, TrustingAdapter, tls_context
 from rabbitmq_ec2.settings.environment import Environment
@@ -81,11 +81,13 @@ def _request(
     *,
     body: Mapping[str, Any] | None = None,
     timeout: float = 10,
+    accept: str = "",
 ) -> Answer:
     try:
-        response = http.request(method, url + path, json=body, timeout=timeout)
-        is_json = response.headers.get("Content-Type", "").startswith("application/json")
-        return Answer(response.status_code, response.json() if is_json else response.text)
+        response = http.request(method, url + path, json=body, timeout=timeout, headers={"Accept": accept or "*/*"})
+        return decoded(response.status_code, response.content, accept)
+    except requests.exceptions.ChunkedEncodingError:
+        return CUT_OFF
     except requests.RequestException as error:
         if refused := re.search(r"certificate verify failed: ([^(]*[^(. ])", str(error)):
             raise Unreachable(

@@ -17,6 +17,7 @@ from rabbitmq_ec2.operations.status.declarations import declaration_status, orph
 from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
 from rabbitmq_ec2.operations.status.screen import status_screen, summary, summary_lines
 from rabbitmq_ec2.operations.status.survey import survey
+from rabbitmq_ec2.operations.status.unlistable import unlistable_warnings
 
 
 @reported
@@ -32,7 +33,7 @@ def status(env: Env = "local", as_json: Json = False) -> None:
     if seen.broker:
         broker = broker_of(deployment)
         connections, skew = connection_status(broker, seen.broker.running)
-        warnings += skew + queue_warnings(broker)
+        warnings += skew + queue_warnings(broker) + unlistable_warnings(broker)
     if as_json:
         more: dict[str, object] = {"warnings": warnings, "orphaned": orphans, "connections": connections}
         more |= {"version": {"deployed": deployed, "installed": installed}}

@@ -10,6 +10,9 @@ from rabbitmq_ec2.node.errors import Unreachable
 DEAD_LETTERS_IN_FLIGHT = 32
 """A queue forwards this many at once (`dead_letter_worker_consumer_prefetch`). As many unroutable ones stop it."""
 
+DEAD_LETTER_SHARE = 0.5
+"""Of a queue's limit. Waiting dead letters count toward it, so a few can fill a small queue."""
+
 REDELIVERY_SHARE = 0.9
 """Of a queue's deliveries. Above it, consumers mostly get messages that they have returned before."""
 
@@ -18,7 +21,7 @@ STALL_SECONDS = 120
 
 _COLUMNS = (
     "vhost,name,type,arguments,policy,effective_policy_definition,"
-    "messages_dlx,messages_ready,messages_unacknowledged,message_stats"
+    "messages_dlx,message_bytes_dlx,messages_ready,messages_unacknowledged,message_stats"
 )
 
 
@@ -48,8 +51,10 @@ def _stuck(queue: Mapping[str, Any]) -> Iterator[str]:
     # The `dead-letters` commands read messages and return them.
     if queue["name"] not in (DEAD_LETTER, UNROUTABLE) and (again := loop_rate(queue)):
         yield f"redelivery loop, {again:g} messages/s (basic.nack does not count toward the delivery limit)"
-    if (held := queue.get("messages_dlx") or 0) >= DEAD_LETTERS_IN_FLIGHT:
-        yield f"{held} dead letters are waiting for a target queue that is missing, full or slow"
+    held, share = queue.get("messages_dlx") or 0, _dead_letter_share(queue)
+    if held >= DEAD_LETTERS_IN_FLIGHT or share >= DEAD_LETTER_SHARE:
+        fill = f", and take {min(share, 1):.0%} of this queue's limit" if share >= DEAD_LETTER_SHARE else ""
+        yield f"{held} dead letters are waiting for a target queue that is missing, full or slow{fill}"
     ready, unacknowledged = queue.get("messages_ready"), queue.get("messages_unacknowledged")
     acknowledgments = (queue.get("message_stats") or {}).get("ack_details", {})
     if ready and unacknowledged and queue["type"] != "stream" and not acknowledgments.get("avg_rate"):
@@ -57,6 +62,17 @@ def _stuck(queue: Mapping[str, Any]) -> Iterator[str]:
             f"consumers may be stalled: they hold {unacknowledged} messages, {ready} more are ready, "
             f"and none was acknowledged in the last {STALL_SECONDS} s"
         )
+
+
+def _dead_letter_share(queue: Mapping[str, Any]) -> float:
+    arguments, policy = queue.get("arguments") or {}, queue.get("effective_policy_definition") or {}
+    shares = [
+        (queue.get(held) or 0) / max(limit, 1)
+        for key, held in (("max-length", "messages_dlx"), ("max-length-bytes", "message_bytes_dlx"))
+        for limit in (arguments.get(f"x-{key}"), policy.get(key))
+        if isinstance(limit, int) and limit >= 0
+    ]
+    return max(shares, default=0.0)
 
 
 def _overridden(queue: Mapping[str, Any], policy: Mapping[str, Any]) -> Iterator[str]:
@@ -69,7 +85,7 @@ def _overridden(queue: Mapping[str, Any], policy: Mapping[str, Any]) -> Iterator
             policy_wins = queue["type"] == "quorum" or "x-overflow" not in arguments
         else:  # the lower limit applies, and a negative one means none
             policy_wins = queue["type"] == "stream" or (
-                isinstance(asked, int) and applied >= 0 and not 0 <= asked <= applied
+                isinstance(asked, int) and isinstance(applied, int) and applied >= 0 and not 0 <= asked <= applied
             )
         if policy_wins:
             yield f"asks for {key} {asked}, but a policy sets {applied}"

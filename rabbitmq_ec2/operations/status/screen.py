@@ -105,6 +105,9 @@ def _facts(seen: Survey) -> list[tuple[str, str]]:
         facts.append(
             ("Queues", f"{len(seen.broker.queues)} quorum queues, {'not all' if short else 'all'} fully replicated")
         )
+    if seen.broker and (streams := seen.broker.streams):
+        is_short = incomplete_queues(streams, len(seen.nodes))
+        facts.append(("Streams", f"{len(streams)}, {'not all' if is_short else 'all'} fully replicated"))
     if seen.broker and seen.broker.delayed:
         facts.append(("Delayed", _delayed(seen.broker)))
     if seen.broker and (off := seen.broker.plugin_parts("off")):

@@ -15,7 +15,7 @@ from rabbitmq_ec2.node.cluster.lock import LOCK, Lock
 from rabbitmq_ec2.node.cluster.ownership import Ownership
 from rabbitmq_ec2.node.cluster.report import SLOW_WRITE_MS, Health, QueueReport
 from rabbitmq_ec2.node.cluster.table import record
-from rabbitmq_ec2.node.cluster.whole import incomplete_queues, missing_nodes, named
+from rabbitmq_ec2.node.cluster.whole import MAX_GROWN_STREAM_MIB, incomplete_queues, missing_nodes, named
 from rabbitmq_ec2.node.errors import Unreachable
 from rabbitmq_ec2.node.machine.clock import parse_stamp
 from rabbitmq_ec2.node.metrics.names import RANKS
@@ -48,6 +48,13 @@ class BrokerView:
     """When the last of them is due, in seconds since 1970; 0 if within seconds."""
     plugin: Sequence[dict[str, Any]] = ()
     """See `Broker.plugin_status`."""
+    streams: Sequence[QuorumQueue] = ()
+
+    def short_streams(self) -> list[str]:
+        """Streams that lack a replica, whether or not all nodes run."""
+        size = len(self.running)
+        short = [stream for stream in self.streams if 0 < len(stream.members) < size]
+        return sorted(f"{one.name} in {one.vhost} ({len(one.members)} of {size})" for one in short)
 
     def plugin_parts(self, state: str) -> list[str]:
         """The plugin's parts in this state, each with its nodes."""
@@ -82,6 +89,8 @@ class Survey:
     missing: Sequence[str] = ()
     """Why something could not be asked."""
     backups: dict[str, State] = field(default_factory=dict)
+    backs_up_messages: bool = True
+    """On a schedule. Otherwise no later backup would clear a failure."""
 
     def longest_queues(self) -> list[tuple[str, str, int]]:
         """Virtual host, name and messages of the longest queues that are not empty, as the nodes saw them last."""
@@ -96,6 +105,7 @@ class Survey:
         degraded += self.broker_objections() + self.unfinished_rotations()
         degraded += self._host_findings() + self._lock_findings() + [f"alarm: {name}" for name in self.alarms or ()]
         degraded += self.broker.plugin_faults() if self.broker else []
+        degraded += self._stream_findings() + self._task_findings() + self._backup_findings()
         unknown = [Finding("unknown", self.cluster, reason) for reason in self.missing]
         return unknown + [Finding("degraded", self.cluster, what) for what in degraded]
 
@@ -143,6 +153,29 @@ class Survey:
             elif len(addresses) == len(self.nodes) and peers != addresses:
                 found.append(f"{node.name}: Consul's peers are {', '.join(sorted(peers)) or 'none'}")
         return found
+
+    # A team can cause these three, so they must not stop a roll: no text begins with a node's name.
+
+    def _stream_findings(self) -> list[str]:
+        short = self.broker.short_streams() if self.broker else []
+        remedy = f"the agent adds replicas to streams of up to {MAX_GROWN_STREAM_MIB} MiB"
+        return [f"under-replicated streams: {named(short)}; {remedy}"] if short else []
+
+    def _task_findings(self) -> list[str]:
+        return [
+            f"agent task {task} keeps failing on {node.name}: {error}"
+            for node in self.nodes
+            if (told := self.health.get(node.name)) and told.instance_id == node.instance_id
+            for task, error in sorted(told.failing_tasks.items())
+        ]
+
+    def _backup_findings(self) -> list[str]:
+        return [
+            f"backup of {kind}: {state.problem}"
+            for kind, state in self.backups.items()
+            if state.problem and (kind != MESSAGES or self.backs_up_messages)
+            if state.missing or not state.error.startswith("gave way")  # to a roll, which is routine
+        ]
 
     def _lock_findings(self) -> list[str]:
         if self.lock is None:
@@ -208,6 +241,7 @@ def survey(deployment: Deployment) -> Survey:
         alarms,
         missing,
         backups={kind: record(State, items.get(name, {})) for kind, name in backups.items()},
+        backs_up_messages=environment.backup.messages,
     )
 
 
@@ -217,8 +251,9 @@ def read_broker(deployment: Deployment) -> BrokerView:
     uptime = {
         item["name"]: item["uptime"] / 1000 for item in broker.get("nodes?columns=name,uptime") if "uptime" in item
     }
-    queues, short = broker.quorum_queues(), broker.without_member()
-    return BrokerView(broker.running_nodes(), uptime, queues, short, *broker.delayed_messages(), broker.plugin_status())
+    (queues, streams), short = broker.replicated_queues(), broker.without_member()
+    delayed, until = broker.delayed_messages()
+    return BrokerView(broker.running_nodes(), uptime, queues, short, delayed, until, broker.plugin_status(), streams)
 
 
 def read_alarms(deployment: Deployment) -> list[str]:

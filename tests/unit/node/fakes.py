@@ -124,6 +124,7 @@ class Loopback:
         body: Mapping[str, Any] | None = None,
         login: tuple[str, str] | None = None,
         timeout: float = 5,
+        accept: str = "",
     ) -> Answer:
         request = f"{method} {path.partition('?')[0]}"
         self.calls.append(request)

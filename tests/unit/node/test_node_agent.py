@@ -1,5 +1,6 @@
 """The agent: chores that go on whatever happens to one of them, and that rest while they would be in the way."""
 
+import itertools
 from collections.abc import Callable
 from typing import Any
 
@@ -8,10 +9,12 @@ import pytest
 from rabbitmq_ec2.node import agent
 from rabbitmq_ec2.node.agent import CHORES, Chore, repeat, rests
 from rabbitmq_ec2.node.chores.leave_cluster import LeaveCluster
+from rabbitmq_ec2.node.chores.report_health import ReportHealth
 from rabbitmq_ec2.node.chores.stand_down import StandDown
 from rabbitmq_ec2.node.chores.start_services import StartServices
 from rabbitmq_ec2.node.cluster import document
 from rabbitmq_ec2.node.cluster.report import PUSH_EVERY_SECONDS, Reporter
+from rabbitmq_ec2.node.errors import Conflict
 from rabbitmq_ec2.node.machine.services import BOOT, CONSUL, MOUNT, RABBITMQ
 from tests.unit.node.fakes import THROTTLED, DynamoDB, ManualClock, client_error
 from tests.unit.node.test_node_departure import Scene
@@ -77,7 +80,7 @@ def test_chores_rest_while_the_node_stops_but_the_lifecycle_and_the_audit_trail_
 
     assert running() == names
     host.leaving.set()
-    assert running() == names - {"services", "split", "broker", "instance", "message backup"}
+    assert running() == names - {"services", "split", "broker", "instance", "message backup", "streams"}
     host.stopping.set()
     assert running() == {"lifecycle", "logins"}
 
@@ -283,3 +286,35 @@ def test_a_note_is_kept_once(dynamodb: DynamoDB, clock: ManualClock) -> None:
     report.note("without the plugin")
     report.ready()
     assert dynamodb.item("boot/x")["notes"] == ["without the plugin"]
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "is_failing"),
+    [
+        ([OSError("no")], True),
+        ([KeyError("no")], True),
+        ([OSError("no"), False], True),
+        ([OSError("no"), None], False),
+        ([Conflict("no")], False),
+    ],
+)
+def test_a_task_that_keeps_failing_is_reported_until_it_succeeds(world, outcomes, is_failing):
+    host, upcoming, seen = world.host(), itertools.cycle(outcomes), []
+
+    def effect():
+        outcome = next(upcoming) if world.clock.passed < 300 else None
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    def look():
+        ReportHealth(host)()
+        seen.append(list(world.dynamodb.item(f"health/{NODE}")["failing_tasks"]))
+        if len(seen) == 3:
+            raise Stop
+
+    for seconds in (50, 200, 400):
+        world.clock.later(seconds, look)
+    with pytest.raises(Stop):
+        repeat(host, Chore("names", 1, lambda _: effect))
+    assert seen == [[], ["names"] * is_failing, []]

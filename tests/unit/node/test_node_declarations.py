@@ -177,3 +177,27 @@ def test_a_default_cap_that_cannot_be_set_in_an_undeclared_virtual_host_fails_th
     cluster.request("PUT", "queues/manual/long", {"type": "classic", "messages": 5000})
     world.declare(replace(declared("orders"), queues=replace(QUEUES, max_length=1000)))
     assert "long holds 5000 messages" in cluster.passes()[0]
+
+
+@pytest.mark.parametrize("listing", ["queues", "operator-policies", "users"])
+def test_a_listing_that_fails_stops_nothing_else_and_ends_the_deployment_with_its_name(cluster, listing):
+    cluster.failing[listing] = 500
+    cluster.request("PUT", "vhosts/new", {})
+    assert (
+        cluster.deploy("orders", "more", shop=replace(SHOP, queues={"work": {"type": "quorum", "arguments": {}}}))
+        is None
+    )
+    done = {"queues": "queues/shop/work", "operator-policies": "operator-policies/new/streams", "users": "users/more"}
+    assert {kind for kind, path in done.items() if path not in cluster.objects} == {listing}
+    [problem] = cluster.passes(4)
+    assert f"GET /api/{listing}" in problem
+
+
+def test_a_server_error_in_an_unchanged_virtual_host_fails_the_task_but_no_deployment(cluster, world):
+    del cluster.objects["bindings/shop/e/dead-letter/q/dead-letter"]
+    cluster.failing["exchanges/shop/dead-letter"] = 500
+    assert (cluster.deploy(), cluster.changes) == ([], ["DELETE users/orders"])
+    world.clock.sleep(DRIFT_SECONDS)
+    with pytest.raises(NotYet, match="virtual host shop"):
+        cluster.agent()
+    assert cluster.agent() is False

@@ -383,7 +383,8 @@ def test_what_needs_the_node_is_named_but_an_unreplicated_stream_blocks_no_updat
     critical = {"queues": [{"name": "log", "virtual_host": "/", "type": kind}]}
     scene.world.programs.on(*CHECK, code=70)
     scene.world.loopback.on("GET /api/health/checks/node-is-quorum-critical", critical, status=503)
-    scene.world.loopback.on("GET /api/queues/%2F/log", {"members": ["rabbit@node"] * members})
+    stream = {"name": "log", "vhost": "/", "type": "stream", "members": ["rabbit@node"] * members}
+    scene.world.loopback.on("GET /api/queues", [stream] if kind == "rabbit_stream_queue" else [])
     reason = "without this node, these would lose their majority: log"
     assert Quorum(scene.host).missing() == (reason if waits else None)
 

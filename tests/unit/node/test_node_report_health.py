@@ -34,6 +34,7 @@ def test_a_whole_node_tells_its_latency_its_consul_and_its_versions(world: World
         "instance_id": ME,
         "updated_at": world.clock.stamp(),
         "drains_on_request": True,
+        "failing_tasks": {},
         "mounted": True,
         "write_ms": 2.5,
         "consul": {"leader": "10.77.1.5:8300", "peers": ["10.77.1.5:8300", "10.77.2.5:8300"]},

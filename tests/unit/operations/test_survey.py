@@ -9,12 +9,13 @@ from unittest.mock import Mock
 import pytest
 from rich.console import Console
 
+from rabbitmq_ec2.node.backup.state import State
 from rabbitmq_ec2.node.cluster.broker import QuorumQueue
 from rabbitmq_ec2.node.cluster.lock import Lock
 from rabbitmq_ec2.node.cluster.ownership import Ownership
 from rabbitmq_ec2.node.cluster.report import Health, QueueReport, Report
 from rabbitmq_ec2.operations.clients.nodes import Node
-from rabbitmq_ec2.operations.maintenance.replace import OF_ROTATIONS, objections, to_replace
+from rabbitmq_ec2.operations.maintenance.replace import OF_ROTATIONS, objections, remedied_by_replacing, to_replace
 from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
 from rabbitmq_ec2.operations.status.screen import status_screen
 from rabbitmq_ec2.operations.status.survey import BrokerView, Finding, Survey
@@ -226,3 +227,25 @@ def test_a_failing_plugin_degrades_the_cluster_and_lets_a_roll_deploy_the_fix() 
     assert said(with_plugin("failed")) == "plugin part failed: failover on rabbit@mq-a, rabbit@mq-b"
     assert "plugin on rabbit@mq-b: cannot read" in said(with_plugin("on", "cannot read"))
     assert objections(with_plugin("failed", "cannot read")) == []
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({"backups": {"definitions": State(error="HTTP 500")}}, "HTTP 500"),
+        (
+            {"broker": replace(broker(), streams=[QuorumQueue("log", "shop", "", MEMBERS[:1], [])])},
+            "log in shop (1 of 3)",
+        ),
+        (
+            {"health": {name: health(n, failing_tasks={"metrics": "no"}) for n, name in enumerate(NAMES)}},
+            f"agent task metrics keeps failing on {NAMES[1]}: no",
+        ),
+    ],
+)
+def test_what_a_team_can_cause_is_not_healthy_but_stops_no_roll(changes, words):
+    seen = survey(**changes)
+    assert words in said(seen)
+    assert {finding.severity for finding in seen.findings} == {"degraded"}
+    assert objections(seen) == []
+    assert remedied_by_replacing(seen, node(0))
