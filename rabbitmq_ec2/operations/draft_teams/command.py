@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 import yaml
 
+from rabbitmq_ec2.node.cluster import listings
 from rabbitmq_ec2.node.errors import Unreachable
 from rabbitmq_ec2.operations.cli import errors, reported
 from rabbitmq_ec2.operations.clients.broker import broker_at, broker_of
@@ -71,10 +72,18 @@ def _read(
         login = Credentials(*(text.encode().decode("latin-1") for text in (user, password.rstrip("\r\n"))))
         broker = broker_at(re.sub(r"(/api(/definitions)?)?/?(#.*)?$", "", source), login)
     try:
-        return parse_export(broker.get("definitions", dict), source or env)
+        definitions, unlisted = listings.definitions(broker)
     except Unreachable as error:
         remedy = "Check the address, the password and the user's administrator tag, or pass an exported file."
         raise OperationError(str(error), remedy) from error
+    left_out = [listings.unlisted_text(exchange) for exchange in unlisted]
+    for kind in ("policies", "parameters", "exchanges", "queues", "bindings"):
+        flaws = [(item, listings.flaw(item)) for item in definitions.get(kind, ())]
+        left_out += [f"{listings.describe(kind, item)}: {flaw}" for item, flaw in flaws if flaw]
+        definitions[kind] = [item for item, flaw in flaws if not flaw]
+    export = parse_export(definitions, source or env)
+    export.left_out = left_out
+    return export
 
 
 class _Dumper(yaml.SafeDumper):

@@ -7,6 +7,7 @@ from rabbitmq_ec2.node.cluster import limits
 from rabbitmq_ec2.node.reconcile.users import MANAGED
 from rabbitmq_ec2.operations.draft_teams.export import Export
 from rabbitmq_ec2.operations.draft_teams.validation import as_environment, problems
+from rabbitmq_ec2.operations.migrate.exact_copies import obstacle
 from rabbitmq_ec2.operations.migrate.policy_changes import CLUSTER_DEFAULTS, cluster_policies, policy_changes
 from rabbitmq_ec2.operations.migrate.policy_matching import CLASSIC, QUORUM, STREAM, Policy, kind_of
 from rabbitmq_ec2.operations.migrate.policy_translation import TO_QUORUM, Translation, is_ours
@@ -18,6 +19,7 @@ from rabbitmq_ec2.settings.rules.teams import RESERVED_POLICIES, RESERVED_RESOUR
 _FULL_ACCESS = {"configure": ".*", "write": ".*", "read": ".*"}
 _EXCHANGE_TYPES = ("direct", "fanout", "topic", "headers", "x-local-random", "x-delayed-message")
 _NEEDS_PLUGIN = "To do: add the plugin to broker.plugins"
+_INEXACT = "Left out: settings cannot hold these exactly. Their applications must declare them"
 _TYPES = {CLASSIC: "classic", QUORUM: "quorum", STREAM: "stream"}
 
 MAX_NAMES = 100
@@ -36,6 +38,8 @@ class Draft:
         self._is_ours = is_ours(self._definitions)
         self._vhosts: dict[str, Any] = defaultdict(lambda: {"owner": "unknown"})
         self.notes: dict[str, list[str]] = defaultdict(list)
+        if export.left_out:
+            self.notes[_INEXACT] += export.left_out
         self._virtual_hosts()
         self._parameters()
         self._policies()
@@ -144,6 +148,9 @@ class Draft:
                 if one.auto_delete or not one.durable or one.name.startswith(("amq.", "federation: ")):
                     self.notes["Left out: temporary, or created by the broker"].append(name)
                     continue
+                if why := obstacle(drafted):
+                    self.notes[_INEXACT].append(f"{name}: {why}")
+                    continue
                 if kind == "queue":
                     drafted.pop("type", None)
                     arguments = {"x-queue-type": _TYPES[kind_of(one.model_dump())], **one.arguments}
@@ -164,13 +171,15 @@ class Draft:
         built_in = [f"amq.{kind}" for kind in ("direct", "fanout", "topic", "headers", "match")]
         declared |= {(vhost, "exchanges", name) for vhost in self.sections["virtual_hosts"] for name in built_in}
         for one in sorted(self._export.bindings, key=lambda one: (one.source, one.destination, one.routing_key)):
-            if {
+            name = f"{one.source} -> {one.destination} in {one.vhost}"
+            if why := obstacle(one.model_dump()):
+                self.notes[_INEXACT].append(f"binding {name}: {why}")
+            elif {
                 (one.vhost, "exchanges", one.source),
                 (one.vhost, f"{one.destination_type}s", one.destination),
             } <= declared:
                 self._define(one.vhost, "bindings", one.model_dump(exclude={"vhost"}, exclude_defaults=True))
             elif not (self._is_ours and {one.source, one.destination} <= RESERVED_RESOURCES):
-                name = f"{one.source} -> {one.destination} in {one.vhost}"
                 self.notes["Left out: bindings whose source or destination is left out"].append(name)
 
     def _define(self, vhost: str, kind: str, item: dict[str, Any]) -> None:

@@ -113,6 +113,8 @@ class Export(BaseModel):
     rabbit_version: Any = None
     is_vhost_assumed: bool = False
     """Entries name no virtual host, and nothing else does either."""
+    left_out: list[str] = []
+    """Objects of a running broker that JSON cannot hold, each with the reason."""
     vhosts: list[_VirtualHost] = []
     users: list[_User] = []
     permissions: list[_Permission] = []

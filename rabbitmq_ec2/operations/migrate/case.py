@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from rabbitmq_ec2.node.cluster import listings
 from rabbitmq_ec2.operations.migrate.batteries import Battery, batteries, feeds
 from rabbitmq_ec2.operations.migrate.sheet import Migration
 from rabbitmq_ec2.operations.migrate.sides import Sides
@@ -53,7 +54,7 @@ class Case:
 def read_case(migration: Migration, sides: Sides) -> Case:
     """Reads both clusters; changes nothing."""
     source, target = sides.source.broker, sides.target.broker
-    definitions = source.get("definitions", dict)
+    definitions = listings.definitions(source)[0]
     return Case(
         migration=migration,
         sides=sides,

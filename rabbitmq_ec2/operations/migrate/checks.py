@@ -18,6 +18,7 @@ from rabbitmq_ec2.operations.migrate.queue_checks import (
 )
 from rabbitmq_ec2.operations.migrate.shovels import PLUGIN as SHOVEL
 from rabbitmq_ec2.operations.migrate.standing import strangers
+from rabbitmq_ec2.operations.migrate.topology import MANUALLY, RETYPED
 from rabbitmq_ec2.operations.migrate.view import Place
 
 SOURCE, TARGET = "the source's operator", "the target's operator"
@@ -106,6 +107,16 @@ def differing(case: Case) -> Iterator[Finding]:
         )
 
 
+def inexact_copies(case: Case) -> Iterator[Finding]:
+    """Every object of the migration's virtual hosts can be copied with its meaning."""
+    vhosts = case.migration.vhosts()
+    for vhost, text in case.difference.manual:
+        yield Finding("no-go" if vhost in vhosts else "note", SOURCE, f"cannot be copied: {text}", MANUALLY)
+    if names := [str(item) for item in case.difference.retyped if item.vhost in vhosts]:
+        remedy = "If an application unbinds one, let it bind on the target, and delete the copy."
+        yield Finding("note", "their owners", f"{RETYPED}: {_some(names)}", remedy)
+
+
 def access(case: Case) -> Iterator[Finding]:
     """The administrators see every virtual host; what one may not enter is in no list."""
     for side in (case.sides.source, case.sides.target):
@@ -160,7 +171,7 @@ def dead_letter_loops(case: Case) -> Iterator[Finding]:
         arguments = {**case.policy_of(queue), **queue["arguments"]}
         exchange = arguments.get("x-dead-letter-exchange")
         key = arguments.get("x-dead-letter-routing-key")
-        if exchange == "" and key:
+        if exchange == "" and key and isinstance(key, str):
             after[place] = {(place[0], key)}
         elif exchange:
             after[place] = {queue for source, queue in reached if source == (place[0], exchange)}
@@ -271,6 +282,7 @@ CHECKS: Sequence[Check] = (
     changed_policies,
     client_behavior,
     differing,
+    inexact_copies,
     waiting_rooms,
     delayed_messages,
     dead_letter_loops,

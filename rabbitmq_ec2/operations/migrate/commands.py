@@ -120,24 +120,35 @@ def topology(sheet: Sheet = SHEET, yes: Yes = False, as_json: Json = False) -> N
     """Copy missing virtual hosts, exchanges, queues, bindings, policies and users to the target.
 
     Lists each queue and exchange whose effective policy changes.
-    Existing objects are never changed or deleted. Exit code 1: a conflict needs manual review.
+    Existing objects are never changed or deleted. Exit code 1: a conflict, or an object that cannot be copied exactly,
+    needs manual review. 4: the target refused an object; the others were made.
     """
     _, sides = open_sheet(sheet)
     found = topologies.compare(sides)
-    if yes:
-        topologies.apply(sides.target.broker, found.missing)
+    refused = topologies.apply(sides.target.broker, found.missing) if yes else {}
+    done = [item for item in found.missing if item not in refused]
+    # Only a binding's copy shows whether it has kept its types.
+    retyped = topologies.compare(sides).retyped if yes and any(item.needs for item in done) else found.retyped
     verb = "made" if yes else "missing"
-    lines = [f"{verb:<8} {item}" for item in found.missing] + [f"differs  {ours}" for ours, _ in found.differing]
-    document = {verb: list(map(str, found.missing)), "differing": [str(ours) for ours, _ in found.differing]}
+    document = {
+        verb: list(map(str, done)),
+        "differing": [str(ours) for ours, _ in found.differing],
+        "manual": [text for _, text in found.manual],
+        "refused": sorted(f"{item}: {reason}" for item, reason in refused.items()),
+    }
+    lines = [f"{key.replace('differing', 'differs'):<8} {text}" for key, texts in document.items() for text in texts]
     lines = lines or ["the target's topology is complete"]
-    lines += [f"note     {note}" for note in found.notes]
+    notes = [*found.notes, *(f"{topologies.RETYPED}: {item}" for item in retyped)]
+    lines += [f"note     {note}" for note in notes]
     for change in found.changes:
         lines += [f"changes  {label}: {change.what}" for label in change.labels(len(change.names))]
-    show({**document, "notes": found.notes, "policy_changes": list(map(asdict, found.changes))}, as_json, lines)
+    show({**document, "notes": notes, "policy_changes": list(map(asdict, found.changes))}, as_json, lines)
     if found.missing and not yes:
         progress_to(as_json)("dry run: nothing was changed; --yes creates what is missing")
-    if found.differing:
-        raise typer.Exit(ExitCode.NOT_READY)
+    if found.manual:
+        progress_to(as_json)(f"for each object marked manual: {topologies.MANUALLY}")
+    if refused or found.differing or found.manual:
+        raise typer.Exit(ExitCode.FAILED if refused else ExitCode.NOT_READY)
 
 
 @command(migrate_commands)
@@ -277,7 +288,7 @@ def _write(file: Path, text: str) -> None:
 
 
 def _batteries(migration: Migration, sides: Sides) -> list[Battery]:
-    return batteries(migration, feeds(sides.source.broker.get("bindings", list)))
+    return batteries(migration, feeds(sides.source.bindings(migration.vhosts())))
 
 
 def _return(migration: Migration, sides: Sides, chosen: Sequence[Battery], absent: list[str]) -> None:

@@ -116,7 +116,9 @@ class Draft:
     def _find_exchanges(self) -> None:
         """RabbitMQ says who publishes where only with `management.rates_mode = detailed`. Else an exchange is ruled out
         if it took less than the service published meanwhile."""
-        for vhost, exchange in [place for place, counts in self._exchanges.items() if counts[-1] and place[1]]:
+        for vhost, exchange in [
+            place for place, counts in self._exchanges.items() if counts[-1] and place[1].strip(".")
+        ]:
             found = self._source.broker.get(f"exchanges/{quoted(vhost)}/{quoted(exchange)}", dict)
             for item in found.get("incoming") or ():
                 details = item.get("channel_details") or {}
@@ -153,8 +155,8 @@ def _may_hold(exchange: list[int], published: list[int]) -> bool:
 
 
 def _text(value: str) -> str:
-    return yaml.safe_dump(value, width=1000).removesuffix("\n").removesuffix("\n...")
+    return yaml.safe_dump(str(value), width=1000).removesuffix("\n").removesuffix("\n...")
 
 
 def _list(values: set[str]) -> str:
-    return yaml.safe_dump(sorted(values), default_flow_style=True, width=1000).strip()
+    return yaml.safe_dump(sorted(map(str, values)), default_flow_style=True, width=1000).strip()

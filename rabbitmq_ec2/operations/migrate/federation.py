@@ -92,7 +92,7 @@ class Federation:
         queues = self._migration.queues()
         found = {
             (item["vhost"], item["source"])
-            for item in self._source.broker.get("bindings", list)
+            for item in self._source.bindings(self._migration.vhosts())
             if item["destination_type"] == "queue" and item["source"] and (item["vhost"], item["destination"]) in queues
         }
         return sorted(found)

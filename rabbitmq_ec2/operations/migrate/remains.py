@@ -4,6 +4,7 @@ from collections.abc import Collection
 from datetime import UTC, datetime, timedelta
 
 from rabbitmq_ec2.node.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
+from rabbitmq_ec2.node.errors import Rejected, ServerError
 from rabbitmq_ec2.operations.migrate.batteries import Battery
 from rabbitmq_ec2.operations.migrate.federation import Federation
 from rabbitmq_ec2.operations.migrate.ledger import Ledger
@@ -18,7 +19,9 @@ SHOVELS = "shovels"
 """The ledger's entry: since when the source's queues are being emptied."""
 
 
-def full_queues(side: Side, view: View, places: Collection[Place] | None = None) -> dict[Place, int]:
+def full_queues(
+    side: Side, view: View, places: Collection[Place] | None = None, unchecked: list[str] | None = None
+) -> dict[Place, int]:
     """Queues of a cluster that hold messages. Counts are seconds old, and 0 just after a leader has moved. So a queue
     that seems empty, and that nobody consumes, is asked for a message. No other is: before RabbitMQ 4.3 a quorum queue
     gives up what has been looked at more often than its delivery limit says (`return_one`, rabbit_fifo.erl)."""
@@ -28,8 +31,13 @@ def full_queues(side: Side, view: View, places: Collection[Place] | None = None)
             continue
         # The queues of delayed messages have a consumer that nobody sees, and it must be the only one.
         is_consumed = view.consumers.get(place) or place[1].startswith(DELAYED)
-        if count or (not is_consumed and side.broker.peek(*place)):
-            found[place] = max(count, 1)
+        try:
+            if count or (not is_consumed and side.broker.peek(*place)):
+                found[place] = max(count, 1)
+        except (Rejected, ServerError) as error:
+            if unchecked is None:
+                raise
+            unchecked.append(f"queue {place[1]} ({place[0]}) looks empty, but cannot be read: {error}")
     return found
 
 
@@ -61,10 +69,12 @@ def remains(
     ]
     queues = migration.queues()
     left += [f"{name} is connected to the source" for name in sorted(strangers(queues, migration.services, source))]
+    unchecked: list[str] = []
     left += [
         f"{count} messages wait on the source in {queue} ({vhost})"
-        for (vhost, queue), count in full_queues(sides.source, source).items()
+        for (vhost, queue), count in full_queues(sides.source, source, unchecked=unchecked).items()
     ]
+    left += unchecked
     left += [f"{count} dead letters wait on the target in {vhost}" for vhost, count in dead_letters(target).items()]
     until = last_delay_over(migration, ledger)
     delayed = any(item["type"] == "x-delayed-message" for item in sides.source.broker.get("exchanges", list))

@@ -1,7 +1,7 @@
 """The two clusters of a migration, as their administrators reach them."""
 
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import wraps
 from pathlib import Path
@@ -10,6 +10,7 @@ from urllib.parse import quote, urlsplit, urlunsplit
 
 import typer
 
+from rabbitmq_ec2.node.cluster import listings
 from rabbitmq_ec2.node.cluster.broker import Broker, quoted
 from rabbitmq_ec2.node.errors import Unreachable
 from rabbitmq_ec2.operations.cli import errors
@@ -70,6 +71,14 @@ class Side:
         """What the migration has put into this list of the API. For `parameters`, name their `component`."""
         found = self.broker.get(path, list)
         return [item for item in found if item.get("component") == component and item["name"].startswith(PREFIX)]
+
+    def bindings(self, vhosts: Collection[str]) -> list[dict[str, Any]]:
+        """All that RabbitMQ can list. Raises OperationError if some in these virtual hosts are missing."""
+        found, unlisted = listings.bindings(self.broker)
+        if needed := [listings.unlisted_text(exchange) for exchange in unlisted if exchange[0] in vhosts]:
+            remedy = "Unbind it with an AMQP client, or bind it with another key."
+            raise OperationError(f"on the {self.name}, {needed[0]}", remedy, ExitCode.NOT_READY)
+        return found
 
     def plugins(self) -> set[str]:
         """What every running node has enabled."""

@@ -10,10 +10,12 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Literal
 
-from rabbitmq_ec2.node.cluster import limits
+from rabbitmq_ec2.node.cluster import limits, listings
 from rabbitmq_ec2.node.cluster.broker import Broker, quoted
 from rabbitmq_ec2.node.cluster.document import Queues
+from rabbitmq_ec2.node.errors import Rejected, ServerError
 from rabbitmq_ec2.node.reconcile.users import MANAGED
+from rabbitmq_ec2.operations.migrate.exact_copies import binding_name, may_change_type, obstacle, retyped
 from rabbitmq_ec2.operations.migrate.policy_changes import CLUSTER_DEFAULTS, Change, cluster_policies, policy_changes
 from rabbitmq_ec2.operations.migrate.policy_matching import (
     QUORUM,
@@ -38,6 +40,10 @@ AT_ONCE = 8
 LIMIT_SECONDS = 30.0
 """For one change."""
 
+RETYPED = "Routes the same, but an application may be unable to unbind it, because AMQP types are not copied"
+
+MANUALLY = "Declare it on the target with an AMQP client, or remove it from the source. Then run `topology` again."
+
 DEFAULT_USERS = frozenset({"guest"})
 
 _OUR_EXCHANGES = (limits.FILTER, limits.DISCARD)
@@ -55,6 +61,10 @@ class Item:
     path: str = field(compare=False)
     body: Mapping[str, Any] = field(compare=False)
     content: Any = field(compare=False)
+    obstacle: str | None = field(default=None, compare=False)
+    """Why it cannot be copied exactly."""
+    needs: Sequence[tuple[str, str, str]] = field(default=(), compare=False)
+    """Virtual host, kind and name of a binding's two ends."""
 
     def __str__(self) -> str:
         place = f" in {self.vhost}" if self.vhost and self.kind != "virtual host" else ""
@@ -71,11 +81,15 @@ class Difference:
     """Effective policies that differ once `missing` is made."""
     notes: Sequence[str] = ()
     """How policies were adapted."""
+    manual: Sequence[tuple[str, str]] = ()
+    """What the target lacks and `apply` cannot make: the virtual host, and the object with the reason."""
+    retyped: Sequence[Item] = ()
+    """Bindings that route the same on the target, but have or may get other AMQP types there."""
 
 
 def compare(sides: Sides) -> Difference:
     """What the target lacks, and what it has otherwise."""
-    source, target = (side.broker.get("definitions", dict) for side in (sides.source, sides.target))
+    (source, unlisted), (target, _) = (listings.definitions(side.broker) for side in (sides.source, sides.target))
     there = {item: item for item in items(target)}
     # Each cluster keeps the administrator by whom this is done.
     mine = {("user", "", side.broker.get("whoami", dict)["name"]) for side in (sides.source, sides.target)}
@@ -92,8 +106,22 @@ def compare(sides: Sides) -> Difference:
         for policy in operator_policies_of(source)
         if not (own and (policy["name"] in _OUR_CAPS or policy["name"].startswith("drop-head:")))
     ]
+    typed = [item for item in wanted if item.kind == "binding" and item.body["arguments"]]
+    other_types = retyped(sides.source.broker, sides.target.broker) if there.keys() & typed else set()
+    inexact = {item for item in typed if (item.vhost, item.name) in other_types}
+    manual = [item for item in wanted if item.obstacle and (item not in there or item in inexact)]
+    absent = {(item.vhost, item.kind, item.name) for item in manual}
     return Difference(
-        missing=[item for item in wanted if item not in there],
+        missing=[item for item in wanted if item not in there and not item.obstacle and absent.isdisjoint(item.needs)],
+        manual=[
+            *((item.vhost, f"{item}: {item.obstacle}") for item in manual),
+            *((exchange[0], listings.unlisted_text(exchange)) for exchange in unlisted),
+        ],
+        retyped=[
+            item
+            for item in typed
+            if not item.obstacle and (item in inexact if item in there else may_change_type(item.body))
+        ],
         differing=[(item, there[item]) for item in wanted if item in there and there[item].content != item.content],
         changes=_changes(source, target, [*policies, *added]),
         notes=[*notes, CLUSTER_DEFAULTS] if is_ours(target) else notes,
@@ -142,12 +170,23 @@ def _changes(source: Definitions, target: Definitions, planned: Sequence[Policy]
     return policy_changes(source, list(regular.values()), operator, kinds)
 
 
-def apply(broker: Broker, missing: Sequence[Item]) -> None:
-    """Make these, one kind after the other. Raises Unreachable at the first that the broker refuses; those that are not
-    made then can follow."""
+def apply(broker: Broker, missing: Sequence[Item]) -> dict[Item, str]:
+    """Make these, one kind after the other, and return those that the broker refused, with its reasons.
+
+    Raises Unreachable if the broker does not answer.
+    """
+    refused = {}
+
+    def make(item: Item) -> None:
+        try:
+            broker.change(item.method, item.path, item.body, timeout=LIMIT_SECONDS)
+        except (Rejected, ServerError) as error:
+            refused[item] = str(error)
+
     with ThreadPoolExecutor(AT_ONCE) as pool:
         for _, alike in groupby(missing, key=lambda item: item.kind):
-            list(pool.map(lambda item: broker.change(item.method, item.path, item.body, timeout=LIMIT_SECONDS), alike))
+            list(pool.map(make, alike))
+    return refused
 
 
 def items(definitions: Definitions) -> Iterator[Item]:
@@ -167,18 +206,19 @@ def items(definitions: Definitions) -> Iterator[Item]:
             body = {key: exchange[key] for key in ("type", "durable", "auto_delete", "arguments")}
             body["internal"] = exchange.get("internal", False)  # 4.3 leaves out what is false
             path = f"exchanges/{quoted(exchange['vhost'])}/{quoted(exchange['name'])}"
-            yield Item("exchange", exchange["vhost"], exchange["name"], "PUT", path, body, body)
+            yield Item("exchange", exchange["vhost"], exchange["name"], "PUT", path, body, body, obstacle(exchange))
     for queue in definitions["queues"]:
         if is_copied(queue):
             body = {"durable": True, "auto_delete": False, "arguments": quorum_arguments(queue)}
             path = f"queues/{quoted(queue['vhost'])}/{quoted(queue['name'])}"
-            yield Item("queue", queue["vhost"], queue["name"], "PUT", path, body, body["arguments"])
+            why = obstacle({"name": queue["name"], **body})
+            yield Item("queue", queue["vhost"], queue["name"], "PUT", path, body, body["arguments"], why)
     yield from _bindings(definitions)
     for policy in definitions["policies"]:
         if not policy["name"].startswith(PREFIX):
             body = {key: policy[key] for key in ("pattern", "priority", "apply-to", "definition")}
             path = f"policies/{quoted(policy['vhost'])}/{quoted(policy['name'])}"
-            yield Item("policy", policy["vhost"], policy["name"], "PUT", path, body, body)
+            yield Item("policy", policy["vhost"], policy["name"], "PUT", path, body, body, obstacle(policy))
 
 
 def quorum_arguments(queue: Mapping[str, Any]) -> dict[str, Any]:
@@ -231,6 +271,5 @@ def _bindings(definitions: Definitions) -> Iterator[Item]:
             kind = binding["destination_type"][0]
             path = f"bindings/{quoted(vhost)}/e/{quoted(source)}/{kind}/{quoted(target)}"
             body = {"routing_key": binding["routing_key"], "arguments": binding["arguments"]}
-            more = f" {binding['arguments']}" if binding["arguments"] else ""
-            name = f"{source} -> {binding['destination_type']} {target} ({binding['routing_key']!r}{more})"
-            yield Item("binding", vhost, name, "POST", path, body, None)
+            ends = ((vhost, "exchange", source), (vhost, binding["destination_type"], target))
+            yield Item("binding", vhost, binding_name(binding), "POST", path, body, None, obstacle(binding), ends)

@@ -39,7 +39,7 @@ class Connection:
         """As `/api/connections` has it."""
         properties = item.get("client_properties") or {}
         name = item.get("user_provided_name") or properties.get("connection_name") or item["name"]
-        return cls(item.get("vhost", ""), item["user"], name)
+        return cls(item.get("vhost", ""), item["user"], str(name))
 
     @property
     def is_ours(self) -> bool:

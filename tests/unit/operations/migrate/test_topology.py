@@ -69,3 +69,15 @@ def test_bindings_are_made_once_all_queues_are_there() -> None:
     definitions = EMPTY | {"queues": queues, "bindings": [{**binding, "arguments": {}}]}
     apply(Broker(slowly), list(items(definitions)))
     assert [path.partition("/")[0] for _, path, _ in api.calls] == [*["queues"] * len(queues), "bindings"]
+
+
+def test_an_object_that_the_target_refuses_stops_no_other() -> None:
+    api = FakeApi()
+
+    def request(method: str, path: str, **more: Any) -> Answer:
+        return Answer(400, {"reason": "invalid arg"}) if "/odd/" in path else api.request(method, path, **more)
+
+    policy = {"vhost": "/", "name": "p", "pattern": "", "priority": 0, "apply-to": "all", "definition": {}}
+    definitions = EMPTY | {"queues": [_queue() | {"vhost": "odd"}, _queue()], "policies": [policy]}
+    [(item, reason)] = apply(Broker(request), list(items(definitions))).items()
+    assert (str(item), reason.endswith("invalid arg"), len(api.calls)) == ("queue q in odd", True, 2)
