@@ -111,7 +111,7 @@ schedule(Id, Msg, #state{held = Held, bytes = Bytes} = S) ->
         false ->
             case delayed_exchange_broker:expires(Msg) of
                 true -> replace(Id, Msg, S);
-                false -> return(delayed_exchange_time:return(Due), all, Id, S)
+                false -> return(delayed_exchange_time:return(Due), delayed_exchange_broker:left(Msg), Id, S)
             end
     end.
 
