@@ -1,6 +1,7 @@
 """A node's health, from Auto Scaling, the load balancers and the node table. Every release since 0.2 provides these."""
 
 import contextlib
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from botocore.exceptions import ClientError
 
 from rabbitmq_ec2.node.cluster.ownership import Ownership
+from rabbitmq_ec2.node.cluster.releases import FIRST_WITH_READINESS_CHECK, numbers
 from rabbitmq_ec2.node.cluster.report import Health, Report
 from rabbitmq_ec2.node.cluster.table import Table, record
 from rabbitmq_ec2.node.machine.clock import parse_stamp
@@ -137,8 +139,12 @@ def _problem_after_boot(
         return f"{instance.id} is {instance.lifecycle_state}"
     if ownership.owner != instance.id:
         return f"{instance.id} does not own the node"
+    # An upgrade changes the target groups' health check first, to one that such an old broker cannot pass.
+    version = re.match(r"\d+\.\d+\.\d+", health.versions.get("rabbitmq", "") if health else "")
+    is_old = version is not None and numbers(version[0]) < FIRST_WITH_READINESS_CHECK
+    accepted = ("healthy", "unhealthy") if is_old else ("healthy",)
     for group, states in targets.items():
-        if (state := states.get(instance.id, "not registered")) != "healthy":
+        if (state := states.get(instance.id, "not registered")) not in accepted:
             return f"{instance.id} is {state} in target group {group}"
     if health is None:
         return "its agent has not reported recently"

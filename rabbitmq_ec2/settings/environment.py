@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from rabbitmq_ec2.node.cluster.document import Artifact, Member
-from rabbitmq_ec2.node.cluster.releases import numbers
+from rabbitmq_ec2.node.cluster.releases import FIRST_WITH_READINESS_CHECK, numbers
 from rabbitmq_ec2.settings.access import Access
 from rabbitmq_ec2.settings.backup import Backup
 from rabbitmq_ec2.settings.broker import Broker
@@ -45,7 +45,6 @@ StackKind = Literal["network", "storage", "cluster", "access", "teams", "observa
 EndpointRole = Literal["amqp", "management"]
 """The two ways in."""
 
-_READINESS_CHECK_SINCE = (4, 1, 1)  # rabbitmq-server pull request 13879
 
 
 class Instance(Section):
@@ -324,7 +323,7 @@ class Environment(Section):
 
         Older servers have no check for readiness that needs no login; their UI's page is up only when the broker is.
         """
-        if numbers(self.versions.rabbitmq.version) >= _READINESS_CHECK_SINCE:
+        if numbers(self.versions.rabbitmq.version) >= FIRST_WITH_READINESS_CHECK:
             return "/api/health/checks/ready-to-serve-clients"
         return "/"
 

@@ -5,6 +5,9 @@ from __future__ import annotations
 FIRST_WITHOUT_MNESIA = (4, 3)
 """The first series that keeps its metadata in Khepri only. 4.2 does so unless it is told not to, older ones do not."""
 
+FIRST_WITH_READINESS_CHECK = (4, 1, 1)
+"""The first release with a health check for load balancers that needs no login (rabbitmq-server pull request 13879)."""
+
 
 def numbers(version: str) -> tuple[int, ...]:
     """`version` in a form that compares as releases do: "4.10.0" after "4.9.1"."""

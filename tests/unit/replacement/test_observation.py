@@ -62,3 +62,10 @@ def test_a_reported_broker_protects_a_node_that_is_no_target(model):
     model.machines[0].is_registered = False
     assert "is not registered in target group amqp" in first(model).problem
     assert first(model).instance.is_running
+
+
+@pytest.mark.parametrize(("version", "is_healthy"), [("4.0.9", True), ("4.1.0", True), ("4.1.1+2", False)])
+def test_a_broker_too_old_for_the_next_health_check_can_still_be_replaced(model, version, is_healthy):
+    model.machines[0].is_healthy_target = False
+    model.table.put(f"health/{A}", {**model.table.get(f"health/{A}"), "versions": {"rabbitmq": version}})
+    assert (first(model).problem == "") == is_healthy
