@@ -216,6 +216,7 @@ def test_the_first_ctrl_c_reaches_the_clients_and_the_second_drops_everything(
         reporter = client.Reporter(client.Ordered(json.loads(client.ORDERS.read_text())))
         while not reached.is_set():
             reporter.say("working")
+        reporter.say("working")  # the line before may have been read before `reached` was set
 
     def say(words: str) -> None:
         if words == "working" and (reached.is_set() or not world.said):
