@@ -19,6 +19,9 @@ RETIRE_CHECK_SECONDS = 1
 CONNECTION_FORCED = 320
 """The reply code when a node stops or an operator ends the connection. Those above are about what the client sent."""
 
+_OVER_BUDGET = "is over its budget"
+"""From the cluster's plugin, which has to close the channel where a full queue would nack."""
+
 
 class Batch:
     """Messages that wait for their receipts."""
@@ -258,9 +261,13 @@ class PikaPublisher:
             # The broker closes the channel over one message and does not say which: ask again for each by itself, as
             # far as the time goes. What is confirmed now is out of the way of the next call.
             missing: dict[str, Receipt] = {}
+            full: dict[str, Receipt] = {}
             for index, message in enumerate(messages):
                 if receipts[index].fate is Fate.UNKNOWN:
-                    receipts[index] = missing.get(message.exchange) or self._alone(message, deadline)
+                    known = missing.get(message.exchange) or full.get(_place(message))
+                    receipts[index] = known or self._alone(message, deadline)
+                    if _OVER_BUDGET in receipts[index].reason:
+                        full[_place(message)] = receipts[index]
                     if "NOT_FOUND" in receipts[index].reason:
                         missing[message.exchange] = receipts[index]
         return receipts
@@ -295,7 +302,8 @@ class PikaPublisher:
             [receipt] = self._send(link, [message], deadline)
         finally:
             link.close()
-        return Receipt(Fate.UNROUTABLE, link.refusal) if link.refusal else receipt
+        fate = Fate.NACKED if _OVER_BUDGET in link.refusal else Fate.UNROUTABLE
+        return Receipt(fate, link.refusal) if link.refusal else receipt
 
     def _connected(self, deadline: float) -> tuple[Link | None, str]:
         if not self._lock.acquire(timeout=max(0.0, deadline - time.monotonic())):

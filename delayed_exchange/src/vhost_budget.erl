@@ -25,7 +25,8 @@
 -define(RESERVE, 0.1).
 %% Deliveries that one channel can save up: the most that a quorum queue sends without a prefetch limit.
 -define(MAX_CREDIT, 2000).
--define(REFUSAL, "virtual host '~ts' is over its budget of ~b bytes in all queues; consume or purge messages").
+%% messaging/pika_publisher.py recognizes this text. The name comes last, because AMQP cuts a reply at 255 bytes.
+-define(REFUSAL, "this team is over its budget of ~b bytes in all queues; consume or purge messages in virtual host '~ts'").
 
 register() -> rabbit_msg_interceptor:add([{?MODULE, #{}}]).
 unregister() -> rabbit_msg_interceptor:remove([{?MODULE, #{}}]).
@@ -38,7 +39,7 @@ intercept(Msg, _, outgoing, _) ->
     Msg;
 intercept(Msg, #{vhost := VHost, protocol := Protocol}, incoming, _) ->
     case credit() of
-        0 -> [refuse(Protocol, [VHost, Budget]) || {_, Budget} <- lookup(VHost), reaches_closed_queue(Msg, VHost)];
+        0 -> [refuse(Protocol, [Budget, VHost]) || {_, Budget} <- lookup(VHost), reaches_closed_queue(Msg, VHost)];
         Credit -> put(?MODULE, Credit - 1)
     end,
     Msg.
@@ -68,7 +69,7 @@ refuse(amqp10, Args) ->
     throw({link_error, #'v1_0.error'{condition = ?V_1_0_AMQP_ERROR_RESOURCE_LIMIT_EXCEEDED,
                                      description = {utf8, unicode:characters_to_binary(io_lib:format(?REFUSAL, Args))}}});
 refuse(amqp091, Args) -> rabbit_misc:precondition_failed(?REFUSAL, Args);
-refuse(_, [VHost, _]) -> exit({shutdown, {over_budget, VHost}}).
+refuse(_, [_, VHost]) -> exit({shutdown, {over_budget, VHost}}).
 
 %% ---- The sums ----
 
@@ -132,6 +133,6 @@ fitting(_, _) -> [].
 
 store(Rows) ->
     New = maps:from_list(Rows),
-    [logger:warning("Refusing publishers: " ?REFUSAL, [VHost, Budget]) || <<VHost/binary>> := Budget <- New, not is_over(VHost)],
+    [logger:warning("Refusing publishers: " ?REFUSAL, [Budget, VHost]) || <<VHost/binary>> := Budget <- New, not is_over(VHost)],
     ets:insert(?MODULE, Rows),
     [ets:delete(?MODULE, Key) || {Key, _} <- ets:tab2list(?MODULE), not is_map_key(Key, New)].

@@ -145,3 +145,19 @@ def test_a_channel_closed_over_one_message_does_not_make_the_call_longer(monkeyp
     fates = [receipt.fate for receipt in publisher.publish(MESSAGES)]
     assert fates == [Fate.CONFIRMED] * 3 + [Fate.UNKNOWN] * 7
     assert publisher.limit_seconds == 10
+
+
+def test_a_virtual_host_over_its_budget_refuses_only_for_now(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An unroutable event would be parked."""
+    sent: list[int] = []
+
+    class OverBudget(SilentLink):
+        def send(self, batch: Batch) -> None:
+            sent.append(len(batch.messages))
+            self.refusal = self.lost = "PRECONDITION_FAILED - this team is over its budget of 1048576 bytes"
+            batch.settle_rest(Receipt(Fate.UNKNOWN, self.lost))
+
+    monkeypatch.setattr(pika_publisher, "Link", OverBudget)
+    receipts = PikaPublisher([URL.format(5672)]).publish(MESSAGES)
+    assert [receipt.fate for receipt in receipts] == [Fate.NACKED] * len(MESSAGES)
+    assert sent == [len(MESSAGES), 1]

@@ -1,9 +1,13 @@
 """Stream limits, budgets and declared policies (docs/teams.md, docs/queues.md), on two real brokers."""
 
+from contextlib import closing
+
 import pika
 import pytest
 from pika.exceptions import ChannelClosedByBroker
 
+from messaging.pika_publisher import PikaPublisher
+from messaging.publishing import Fate, Outgoing
 from rabbitmq_ec2.lab.images.debian import DEBIAN
 from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.paths import cache_directory
@@ -86,7 +90,7 @@ def is_refused(brokers, vhost, key, exchange="", number=1, **properties):
         with brokers.channel(number, vhost=vhost) as channel:
             assert send(channel, key, exchange=exchange, **properties) == 1
     except ChannelClosedByBroker as error:
-        assert f"virtual host '{vhost}' is over its budget of {MIB} bytes" in error.reply_text  # noqa: PT017
+        assert f"is over its budget of {MIB} bytes" in error.reply_text  # noqa: PT017
         return True
     return False
 
@@ -207,6 +211,12 @@ def test_a_transaction_stores_nothing(brokers, over):
         with pytest.raises(ChannelClosedByBroker, match="over its budget"):
             channel.tx_commit()
     assert (kept(over.connection.channel(), "stream"), depth(over, "quorum")) == (before, 3)
+
+
+def test_the_messaging_library_takes_it_for_a_nack(brokers, over):
+    with closing(PikaPublisher([f"amqp://guest:guest@127.0.0.1:{brokers.port(AMQP)}/over"])) as publisher:
+        receipts = publisher.publish([Outgoing("", key, b"x", key) for key in ("quorum", "stream")])
+    assert [receipt.fate for receipt in receipts] == [Fate.NACKED, Fate.CONFIRMED]
 
 
 def test_an_amqp10_publisher_loses_only_its_link(brokers, over):
