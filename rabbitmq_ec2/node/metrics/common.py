@@ -41,7 +41,7 @@ class CommonMetrics:
         except Unreachable:
             queues = []
         self._led = queues
-        values = {**self._sizes(queues), **self._members()}
+        values = {**self._sizes(queues), **self._members(), names.QUEUES: float(len(queues))}
         values.update(backup_overdue(self._host, self._started_at))
         unfinished = self._rotations.unfinished()
         values[names.UNFINISHED_ROTATIONS] = float(len(unfinished))

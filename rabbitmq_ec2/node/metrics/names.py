@@ -60,6 +60,8 @@ NOT_WHOLE = "TimeSinceWhole"
 """Since all nodes ran, and every quorum queue had its leader and all its members. 0 while it is so."""
 LONGEST_QUEUE = "LongestQueue"
 """With RANK: the messages of the five longest queues. Their names stand in the node table: `make status`."""
+QUEUES = "Queues"
+"""Of any type, that this node leads. The sum over the nodes is the cluster's."""
 UNFINISHED_ROTATIONS = "UnfinishedRotations"
 """Secrets of which the cluster works with another value than clients read, or accepts a former one for too long."""
 BACKUP_OVERDUE = "BackupOverdue"
@@ -72,6 +74,7 @@ OF_CLUSTER = {
     WITHOUT_MEMBER: "Count",
     NOT_WHOLE: "Seconds",
     LONGEST_QUEUE: "Count",
+    QUEUES: "Count",
     UNFINISHED_ROTATIONS: "Count",
     BACKUP_OVERDUE: "Seconds",
 }

@@ -1,5 +1,6 @@
 """From an export to settings, with a note for everything that is left out or changed."""
 
+import re
 from collections import defaultdict
 from typing import Any
 
@@ -69,6 +70,11 @@ class Draft:
                 drafted["default_queue_type"] = kind
             elif kind != "quorum" and not self._is_ours:
                 self.notes[TO_QUORUM].append(f"default queue type of {vhost.name}")
+            if self._is_ours and isinstance(tags := found.get("tags"), list):
+                budgets = [tag for tag in tags if re.fullmatch(f"{limits.BUDGET_TAG}[0-9]{{1,20}}", str(tag))]
+                found["tags"] = [tag for tag in tags if tag not in budgets]
+                if budgets:
+                    drafted["max_bytes"] = int(budgets[0].removeprefix(limits.BUDGET_TAG))
             for key in ("tags", "protected_from_deletion"):
                 if found.get(key):
                     self.notes["Left out: there is no such setting"].append(f"{key} of {vhost.name}")
@@ -111,14 +117,11 @@ class Draft:
         found = []
         for policy in self._definitions["policies"]:
             name, vhost = policy["name"], policy["vhost"]
-            if name in RESERVED_POLICIES or name.startswith(PREFIX):
+            if name in RESERVED_POLICIES or name.startswith((PREFIX, *limits.OF_PLUGIN)):
                 self.notes["Left out: the cluster creates these"].append(f"policy {name}")
                 if policy["definition"].get("dead-letter-exchange") == limits.DISCARD:
                     self._vhosts[vhost]["dead_lettering"] = False
                 continue
-            if policy["apply-to"] != QUORUM and limits.hides_dead_lettering(name, policy):
-                note = "To do: narrow apply_to, or matching queues drop their dead letters"
-                self.notes[note].append(f"policy {name} in {vhost}")
             found.append(policy)
         return found
 

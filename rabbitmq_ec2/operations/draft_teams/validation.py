@@ -10,8 +10,9 @@ from rabbitmq_ec2.settings.fields import Section
 from rabbitmq_ec2.settings.findings import Path
 from rabbitmq_ec2.settings.rules.teams import TEAM_RULES
 from rabbitmq_ec2.settings.teams import Name, User, UserName, VirtualHost
+from rabbitmq_ec2.settings.versions import Versions
 
-_DEPTHS = {"definitions": 5, "policies": 4, "tags": 4, "max_connections": 3, "max_queues": 3}
+_DEPTHS = {"definitions": 5, "policies": 4, "tags": 4, "max_connections": 3, "max_queues": 3, "max_bytes": 3}
 """How much of a path names the entry to drop. Never a user's permissions alone: the default is full access."""
 
 
@@ -23,7 +24,8 @@ class _Sections(Section):
 def as_environment(sections: dict[str, Any]) -> Environment:
     """With the default queue limits and no other settings. Raises ValidationError."""
     valid = _Sections.model_validate(sections)
-    return Environment.model_construct(queues=Queues(max_delayed_messages=1000), **dict(valid))
+    queues, versions = Queues(max_delayed_messages=1000), Versions.model_construct()
+    return Environment.model_construct(queues=queues, versions=versions, **dict(valid))
 
 
 def problems(sections: dict[str, Any]) -> dict[Path, str]:

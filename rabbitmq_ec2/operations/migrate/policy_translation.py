@@ -47,7 +47,7 @@ class Translation:
         skipped = RESERVED_POLICIES if is_ours(definitions) else set()
         by_vhost = defaultdict(list)
         for policy in sorted(definitions["policies"], key=lambda policy: policy["name"]):
-            if policy["name"] not in skipped and not policy["name"].startswith(PREFIX):
+            if policy["name"] not in skipped and not policy["name"].startswith((PREFIX, *limits.OF_PLUGIN)):
                 by_vhost[policy["vhost"]].append(policy)
         for policies in by_vhost.values():
             self._translate(self._in_range(policies))

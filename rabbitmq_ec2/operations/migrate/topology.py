@@ -104,7 +104,7 @@ def compare(sides: Sides) -> Difference:
     notes += [
         f"Left out: operator policy {policy['name']} in {policy['vhost']}"
         for policy in operator_policies_of(source)
-        if not (own and (policy["name"] in _OUR_CAPS or policy["name"].startswith("drop-head:")))
+        if not (own and (policy["name"] in _OUR_CAPS or policy["name"].startswith(limits.OF_PLUGIN)))
     ]
     typed = [item for item in wanted if item.kind == "binding" and item.body["arguments"]]
     other_types = retyped(sides.source.broker, sides.target.broker) if there.keys() & typed else set()

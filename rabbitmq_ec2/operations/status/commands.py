@@ -1,6 +1,7 @@
 """`rabbitmq-ec2 status`, `password` and `authority`."""
 
 import json
+from dataclasses import asdict
 from typing import Annotated
 
 import typer
@@ -17,6 +18,7 @@ from rabbitmq_ec2.operations.status.declarations import declaration_status, orph
 from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
 from rabbitmq_ec2.operations.status.screen import status_screen, summary, summary_lines
 from rabbitmq_ec2.operations.status.survey import survey
+from rabbitmq_ec2.operations.status.teams import TeamUse, team_status, team_table
 from rabbitmq_ec2.operations.status.unlistable import unlistable_warnings
 
 
@@ -30,19 +32,25 @@ def status(env: Env = "local", as_json: Json = False) -> None:
     if is_older(installed, deployed or ""):
         warnings.append(f"rabbitmq-ec2 {installed} is older than the cluster's {deployed}: update it before deploying")
     connections: dict[str, int] = {}
+    teams: list[TeamUse] = []
     if seen.broker:
         broker = broker_of(deployment)
         connections, skew = connection_status(broker, seen.broker.running)
-        warnings += skew + queue_warnings(broker) + unlistable_warnings(broker)
+        teams, refusals = team_status(broker)
+        warnings += skew + refusals + queue_warnings(broker) + unlistable_warnings(broker)
     if as_json:
         more: dict[str, object] = {"warnings": warnings, "orphaned": orphans, "connections": connections}
-        more |= {"version": {"deployed": deployed, "installed": installed}}
+        more |= {"version": {"deployed": deployed, "installed": installed}, "teams": list(map(asdict, teams))}
         print(json.dumps(seen.as_dict() | {"endpoints": deployment.endpoints(), **more}, indent=2, default=str))
     else:
         status_screen(console, seen)
         console.print(f"Version: deployed with {deployed or '0.3 or earlier'}, installed {installed}", soft_wrap=True)
         if connections:
             console.print(f"Connections: {describe(connections)}", soft_wrap=True)
+        if teams:
+            console.print()
+            console.print(team_table(teams))
+            console.print()
         for warning in warnings:
             console.print(f"warning: {warning}", style="yellow", soft_wrap=True)
         for orphan in orphans:

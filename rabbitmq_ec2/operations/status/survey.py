@@ -241,7 +241,7 @@ def survey(deployment: Deployment) -> Survey:
         alarms,
         missing,
         backups={kind: record(State, items.get(name, {})) for kind, name in backups.items()},
-        backs_up_messages=environment.backup.messages,
+        backs_up_messages=bool(environment.message_backup_minutes),
     )
 
 

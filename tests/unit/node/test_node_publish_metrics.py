@@ -123,12 +123,13 @@ def test_a_node_of_a_whole_cluster_sends_every_metric(world: World, publish: Pub
         names.WITHOUT_LEADER: 0,
         names.WITHOUT_MEMBER: 0,
         names.NOT_WHOLE: 0,
+        names.QUEUES: 4,
         names.UNFINISHED_ROTATIONS: 0,
         names.BACKUP_OVERDUE: 0,
     }
 
 
-def test_a_node_has_at_most_40_series_and_none_named_after_a_queue(world: World, publish: PublishMetrics) -> None:
+def test_a_node_has_at_most_42_series_and_none_named_after_a_queue(world: World, publish: PublishMetrics) -> None:
     many = "\n".join(f'rabbitmq_detailed_queue_messages{{vhost="/",queue="q{n}"}} {n}' for n in range(1000))
     world.loopback.on("GET /metrics/detailed", many)
     series = set()
@@ -138,7 +139,7 @@ def test_a_node_has_at_most_40_series_and_none_named_after_a_queue(world: World,
     for _, request in world.cloudwatch.calls:
         for datum in request["MetricData"]:
             series.add((datum["MetricName"], *((of["Name"], of["Value"]) for of in datum["Dimensions"])))
-    assert len(series) <= 40
+    assert len(series) <= 42
     assert {name for name, *_ in series} == {*names.OF_NODE, *names.OF_CLUSTER}
     assert "q999" not in str(series)
 

@@ -40,7 +40,7 @@ class Cluster:
             autoscaling=SimpleNamespace(terminate_instance_in_auto_scaling_group=self._end),
             ec2=SimpleNamespace(describe_instances=self._describe),
         )
-        environment = SimpleNamespace(name="test", cluster_name="mq")
+        environment = SimpleNamespace(name="test", cluster_name="mq", message_backup_minutes=60)
         self.deployment = Deployment(environment, aws)  # type: ignore[arg-type]
         self.deployment._parameters = {"node-table": TABLE, "amqp-endpoint": "amqp://mq"}
 
@@ -100,6 +100,8 @@ def cluster(table: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
         monkeypatch.setattr(status_commands, "broker_of", lambda _: None)
         monkeypatch.setattr(status_commands, "connection_status", lambda *_: ({}, []))
         monkeypatch.setattr(status_commands, "queue_warnings", lambda _: [])
+        monkeypatch.setattr(status_commands, "unlistable_warnings", lambda _: [])
+        monkeypatch.setattr(status_commands, "team_status", lambda _: ([], []))
         monkeypatch.setattr(replacing, "POLL_SECONDS", 0.0)
         for module in (node_commands, status_commands):
             monkeypatch.setattr(module, "Deployment", lambda _: made.deployment)

@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 from rabbitmq_ec2.cli import app
 from rabbitmq_ec2.settings.declarations import declarations
 from rabbitmq_ec2.settings.load import load_environment
+from tests.unit.operations.test_effective_policies import our_cluster
 from tests.unit.settings.environment_files import ENVIRONMENTS
 
 EXPORT = Path(__file__).with_name("definitions_export.json")
@@ -19,7 +20,8 @@ def run(*arguments):
 
 
 def checked(directory, draft):
-    (directory / "staging.yaml").write_text((ENVIRONMENTS / "staging.yaml").read_text() + draft)
+    staging = (ENVIRONMENTS / "staging.yaml").read_text().replace("\nvirtual_host_limits:", "\n#")
+    (directory / "staging.yaml").write_text(staging + draft)
     return declarations(load_environment("staging", directory))
 
 
@@ -129,3 +131,17 @@ def test_a_bad_export_prints_no_draft(tmp_path, content, message):
     assert (done.exit_code, done.stdout) == (2, "")
     assert message in done.stderr
     assert "SECRET" not in done.stderr
+
+
+def test_it_keeps_a_budget_and_names_bindings_whose_types_the_export_lost(tmp_path):
+    export = our_cluster("shop")
+    export["vhosts"][0]["metadata"] = {"tags": ["max-bytes=2097152"]}
+    export["queues"] = [{"vhost": "shop", "name": "work", "type": "quorum"}]
+    ends = {"vhost": "shop", "source": "amq.headers", "destination": "work", "destination_type": "queue"}
+    values = ("text", 1.15, "undefined", "Not UTF-8, base64 is: 6Q==")
+    export["bindings"] = [ends | {"arguments": {"k": value}} for value in values]
+    (file := tmp_path / "export.json").write_text(json.dumps(export))
+    draft = run(file, "--topology").stdout
+    assert [one["arguments"] for one in checked(tmp_path, draft).virtual_hosts["shop"].bindings] == [{"k": "text"}]
+    assert "max_bytes: 2097152" in draft
+    assert draft.count("binding amq.headers -> work in shop: argument k") == 3
