@@ -1,26 +1,51 @@
-%% Appends a backup's messages to a queue. The queue's record counts them, so a repeated request appends nothing, and the
-%% count is deleted with the queue. A node failure, or a classic queue that refuses part of a batch, can duplicate that batch.
+%% Appends a backup's messages to a queue. The queue's record counts them for each restore, so a repeated request appends
+%% nothing, and the counts are deleted with the queue. A batch is announced there first: if its node fails before it is
+%% counted, it is appended again and reported as uncertain.
 -module(message_backup_import).
 -export([state/1, append/2, messages/1]).
 
 %% Milliseconds without a confirm.
 -define(SILENCE, 45000).
+%% position       all messages before it are dealt with
+%% ahead          those after it that a classic queue took although it refused an earlier one
+%% sending        the size of the batch that is announced and not counted
+%% waiting_after  see message_backup_delayed
+-define(TALLY, #{position => 0, ahead => [], sending => 0, added => 0, waiting => 0, uncertain => 0, waiting_after => never}).
 
 %% `occupied`: appending could push live messages out of the queue.
 state(QName) ->
-    {Q, Backup, Count} = progress(QName),
-    Drops = amqqueue:get_type(Q) =:= rabbit_stream_queue orelse rabbit_policy:get(<<"overflow">>, Q) =:= <<"drop-head">>
+    Q = lookup(QName),
+    IsStream = amqqueue:get_type(Q) =:= rabbit_stream_queue,
+    Drops = IsStream orelse rabbit_policy:get(<<"overflow">>, Q) =:= <<"drop-head">>
         orelse rabbit_misc:table_lookup(amqqueue:get_arguments(Q), <<"x-overflow">>) =:= {longstr, <<"drop-head">>},
-    #{backup => Backup, restored => Count, occupied => Drops andalso not is_empty(amqqueue:get_type(Q), Q)}.
+    {Messages, Consumers} = try counts(amqqueue:get_type(Q), Q) catch _:_ -> {null, null} end,
+    {Backup, Count} = latest(Q),
+    #{backup => Backup, restored => Count, occupied => Drops andalso Messages =/= 0, is_stream => IsStream,
+      messages => Messages, consumers => Consumers,
+      restores => #{Key => (maps:with([position, added, waiting], Tally))#{uncertain => Uncertain + Sending}
+                    || Key := #{uncertain := Uncertain, sending := Sending} = Tally <- tallies(Q)}}.
 
 %% rabbit_amqqueue:stat/1 takes a replicated queue that does not answer for an empty one.
-is_empty(rabbit_quorum_queue, Q) -> quorum_compat_queue:query(Q, query_messages_total) =:= {ok, 0};
-is_empty(rabbit_stream_queue, Q) -> map_get(last_chunk_id, osiris:get_stats(amqqueue:get_pid(Q))) < 0;
-is_empty(_, Q) -> element(2, rabbit_amqqueue:stat(Q)) =:= 0.
+counts(rabbit_quorum_queue, Q) ->
+    {ok, #{num_messages := Messages, num_consumers := Consumers}} = quorum_compat_queue:query(Q, overview),
+    {Messages, Consumers};
+counts(rabbit_stream_queue, Q) ->
+    {case osiris:get_stats(amqqueue:get_pid(Q)) of #{last_chunk_id := Last} when Last < 0 -> 0; _ -> null end, null};
+counts(_, Q) ->
+    [{messages, Messages}, {consumers, Consumers}] = rabbit_amqqueue:info(Q, [messages, consumers]),
+    {Messages, Consumers}.
 
 %% In a process of its own, which finishes the batch even if the client disconnects.
 append(QName, Request) ->
-    Append = fun() -> try append_new(QName, parse(Request)) catch throw:Why -> {error, Why}; _:_ -> {error, failed} end end,
+    Append = fun() ->
+                     try append_new(QName, parse(Request))
+                     catch throw:Why -> {error, Why};
+                           _:Reason:Stack ->
+                               logger:error("Cannot restore messages into ~ts: ~0p",
+                                            [rabbit_misc:rs(QName), message_backup_reader:cause(Reason, Stack)]),
+                               {error, failed}
+                     end
+             end,
     {_, Ref} = spawn_monitor(
                  fun() -> exit({done, global:trans({{?MODULE, QName}, self()}, Append, rabbit_nodes:list_running())}) end),
     receive
@@ -30,48 +55,140 @@ append(QName, Request) ->
 
 parse(Request) ->
     try
-        #{<<"backup">> := <<Backup/binary>>, <<"first">> := First, <<"messages">> := Text} = rabbit_json:decode(Request),
-        true = is_integer(First),
-        {Backup, First, messages(base64:decode(Text))}
+        #{<<"backup">> := <<Key/binary>>, <<"first">> := First, <<"messages">> := Text} = Fields = rabbit_json:decode(Request),
+        Origins = maps:get(<<"origins">>, Fields, []),
+        Via = message_backup_text:unescape(maps:get(<<"via">>, Fields, none)),
+        true = is_integer(First) andalso is_list(Origins) andalso (Via =:= none orelse delayed_exchange_broker:is_delay_queue(Via)),
+        #{key => Key, first => First, messages => messages(base64:decode(Text)),
+          running => maps:get(<<"running">>, Fields, false) =:= true, origins => Origins, via => Via}
     catch _:_ -> throw(invalid_messages)
     end.
 
-%% What a queue's state machine would crash on must fail here.
-messages(<<>>) -> [];
-messages(<<Size:32, Term:Size/binary, Rest/binary>>) ->
-    {mc, Protocol, _, #{}} = Message = binary_to_term(Term),
-    true = lists:member(Protocol, [mc_amqpl, mc_amqp, mc_mqtt]),
-    true = lists:all(fun(N) -> N =:= undefined orelse is_integer(N) end,
-                     [delayed_exchange_broker:size(Message), mc:ttl(Message), mc:priority(Message)]),
-    [Message | messages(Rest)].
+messages(Bytes) -> message_backup_terms:messages(Bytes).
 
-append_new(QName, {Backup, First, Messages}) ->
-    {Q, Begun, Count} = progress(QName),
-    Begun =:= null orelse Begun =:= Backup orelse throw(restored_from_another_backup),
-    First =< Count orelse throw(earlier_messages_are_missing),
-    New = [Numbered || {Number, _} = Numbered <- lists:enumerate(First, Messages), Number >= Count],
-    {Client, Open, Full} = lists:foldl(fun(Numbered, Acc) -> publish(Q, Numbered, Acc) end,
-                                       {delayed_exchange_broker:client(), maps:from_list(New), []}, New),
-    Refused = confirms(Client, maps:without(Full, Open), Full),
-    Restored = {Backup, lists:min([Count + length(New) | Refused])},
-    rabbit_amqqueue:update(QName, fun(Old) -> amqqueue:set_options(Old, (amqqueue:get_options(Old))#{restored => Restored}) end),
-    Refused =:= [] orelse throw(queue_is_full_or_unavailable),
+append_new(QName, #{first := First, messages := Messages, running := IsRunning, via := Via} = Request) ->
+    First =:= 0 andalso quorum_compat_overflow:reconcile_queue(lookup(QName)), % a new stream may restart for it
+    Q = lookup(QName),
+    Into = case Via of none -> Q; _ -> lookup(rabbit_misc:r(QName, queue, Via)) end,
+    admit(Q, Request),
+    #{position := Done, ahead := Ahead} = Tally = tally(Q, Into, Request),
+    First =< Done orelse throw(earlier_messages_are_missing),
+    Fates = [{Number, fate(Message, Into, QName, Tally)}
+             || {Number, Message} <- lists:enumerate(First, Messages), Number >= Done, not lists:member(Number, Ahead)],
+    New = [{Number, Message} || {Number, {add, Message}} <- Fates],
+    {Fitting, Excess} = case IsRunning andalso New =/= [] of true -> fit(New, room(Into), []); false -> {New, []} end,
+    Fitting =:= [] orelse save(QName, Request, Tally#{sending := length(Fitting)}),
+    {Refused, Unconfirmed} = publish(Into, Fitting, IsRunning),
+    Added = [Number || {Number, _} <- Fitting] -- (Refused ++ Unconfirmed),
+    Position = lists:min([max(Done, First + length(Messages)) | Excess ++ Refused ++ Unconfirmed]),
+    Counted = #{added => length(Added), uncertain => length(Unconfirmed),
+                waiting => length([Number || {Number, waiting} <- Fates, Number < Position])},
+    Next = Tally#{position := Position, ahead := [Number || Number <- Ahead ++ Added, Number >= Position]},
+    save(QName, Request, maps:merge_with(fun(_, Before, More) -> Before + More end, Next, Counted)),
+    Refused ++ Unconfirmed =:= [] orelse throw(queue_is_full_or_unavailable),
+    Excess =:= [] orelse throw(queue_is_full),
     ok.
 
-progress(QName) ->
-    ok = rabbit_khepri:fence(?SILENCE),
-    case rabbit_amqqueue:lookup(QName) of
-        {ok, Q} -> {Backup, Count} = maps:get(restored, amqqueue:get_options(Q), {null, 0}), {Q, Backup, Count};
-        _ -> throw(queue_not_found)
+%% A worker of release 0.3 would deliver a message that is for one queue to all.
+admit(Q, #{key := Key, running := IsRunning, via := Via}) ->
+    IsRunning orelse Via =/= none orelse lists:member(element(1, latest(Q)), [null, Key])
+        orelse throw(restored_from_another_backup),
+    IsRunning andalso rabbit_alarm:get_alarms() =/= [] andalso throw(resource_alarm),
+    IsRunning andalso amqqueue:get_type(Q) =/= rabbit_stream_queue andalso vhost_budget:is_over(amqqueue:get_vhost(Q))
+        andalso throw(over_budget),
+    Via =/= none andalso
+        lists:member({ok, non_existing}, erpc:multicall(rabbit_nodes:list_running(), code, which, [message_backup_delayed], 5000))
+        andalso throw(older_plugin).
+
+fate(Message, Into, QName, #{waiting_after := WaitingAfter}) ->
+    Name = amqqueue:get_name(Into),
+    case delayed_exchange_broker:is_delay_queue(Name) of
+        true -> message_backup_delayed:fate(Message, Name, case Name of QName -> all; _ -> QName end, WaitingAfter);
+        false -> {add, Message}
     end.
 
+%% ---- Progress, in the queue's record. Release 0.3 knows only `restored`, the latest restore's key and position ----
+
+lookup(QName) ->
+    ok = rabbit_khepri:fence(?SILENCE),
+    case rabbit_amqqueue:lookup(QName) of {ok, Q} -> Q; _ -> throw(queue_not_found) end.
+
+latest(Q) -> maps:get(restored, amqqueue:get_options(Q), {null, 0}).
+
+tallies(Q) ->
+    Tallies = maps:get(restores, amqqueue:get_options(Q), #{}),
+    case latest(Q) of
+        {null, _} -> Tallies;
+        {Key, Position} ->
+            #{position := Known, added := Added} = Tally = maps:get(Key, Tallies, ?TALLY),
+            Tallies#{Key => Tally#{position := Position, added := Added + Position - Known}}
+    end.
+
+tally(Q, Into, #{key := Key, origins := Origins}) ->
+    case tallies(Q) of
+        #{Key := #{uncertain := Uncertain, sending := Sending} = Tally} -> Tally#{uncertain := Uncertain + Sending, sending := 0};
+        _ -> maps:put(waiting_after, message_backup_delayed:waiting_after(Into, Origins), ?TALLY)
+    end.
+
+save(QName, #{key := Key, via := Via}, #{position := Position} = Tally) ->
+    Latest = #{restored => {Key, Position} || Via =:= none},
+    Change = fun(Q) -> amqqueue:set_options(Q, maps:merge(amqqueue:get_options(Q), Latest#{restores => (tallies(Q))#{Key => Tally}})) end,
+    case rabbit_amqqueue:update(QName, Change) of
+        not_found -> throw(queue_not_found);
+        {error, _} -> throw(failed);
+        _ -> true
+    end.
+
+%% ---- Limits. A quorum queue takes all that is sent before it says that it is full, and `drop-head` refuses nothing ----
+
+%% {Messages, Bytes, IsEmpty}. A stream's limits are its retention.
+room(Q) ->
+    {Messages, Bytes} = used(amqqueue:get_type(Q), Q),
+    Left = fun(Limit, Used) ->
+                   case rabbit_queue_type_util:args_policy_lookup(Limit, fun erlang:min/2, Q) of
+                       Most when is_integer(Most), is_integer(Used) -> Most - Used;
+                       _ -> 1 bsl 62
+                   end
+           end,
+    {Left(<<"max-length">>, Messages), Left(<<"max-length-bytes">>, Bytes), Messages =:= 0}.
+
+%% As is_over_limit/1 counts (rabbit_fifo.erl).
+used(rabbit_quorum_queue, Q) ->
+    case quorum_compat_queue:query(Q, overview) of
+        {ok, Overview} ->
+            Sum = fun(Keys) -> lists:sum(maps:values(maps:with(Keys, Overview))) end,
+            {Sum([num_ready_messages, num_delayed_messages, num_discarded, num_discard_checked_out]),
+             Sum([enqueue_message_bytes, discard_message_bytes, discard_checkout_message_bytes])};
+        _ -> throw(queue_is_full_or_unavailable)
+    end;
+used(rabbit_stream_queue, _) -> {unlimited, unlimited};
+used(_, Q) ->
+    [{_, Messages}, {_, Bytes}] = rabbit_amqqueue:info(Q, [messages_ready, message_bytes_ready]),
+    {Messages, Bytes}.
+
+%% The first messages that fit, and the numbers of the rest. An empty queue is offered a message of any size, as by a client.
+fit([{_, Message} = Numbered | Rest] = All, {Messages, Bytes, IsEmpty}, Fitting) ->
+    case delayed_exchange_broker:size(Message) of
+        Size when Messages > 0, Size =< Bytes orelse IsEmpty -> fit(Rest, {Messages - 1, Bytes - Size, false}, [Numbered | Fitting]);
+        _ -> {lists:reverse(Fitting), [Number || {Number, _} <- All]}
+    end;
+fit([], _, Fitting) -> {lists:reverse(Fitting), []}.
+
+%% ---- Publishing ----
+
+%% Returns the numbers that were refused, and those that got no answer.
+publish(Q, New, IsRunning) ->
+    {Client, Open, Full} = lists:foldl(fun(Numbered, Acc) -> publish(Q, Numbered, IsRunning, Acc) end,
+                                       {delayed_exchange_broker:client(), maps:from_list(New), []}, New),
+    confirms(Client, maps:without(Full, Open), Full).
+
 %% A full quorum queue's backup exceeds its limit, which unacknowledged messages do not count toward. Only the queue's
-%% client enforces the limit, so the rest goes to the queue directly. That way ignores a message's delivery time, so a
-%% message that has one is refused, and so are all after it.
-publish(_, {Number, _}, {Client, Open, [_ | _] = Full}) -> {Client, Open, [Number | Full]};
-publish(Q, {Number, Message}, {Client0, Open, []}) ->
+%% client enforces the limit, so in a new cluster the rest goes to the queue directly. That way ignores a message's
+%% delivery time, so a message that has one is refused, and so are all after it.
+publish(_, {Number, _}, _, {Client, Open, [_ | _] = Full}) -> {Client, Open, [Number | Full]};
+publish(Q, {Number, Message}, IsRunning, {Client0, Open, []}) ->
     {ok, Client, Actions} = rabbit_queue_type:deliver([Q], Message, #{correlation => Number}, Client0),
-    case lists:keymember(rejected, 1, Actions) andalso {rejected, is_scheduled(Message)} of
+    case lists:keymember(rejected, 1, Actions) andalso {rejected, IsRunning orelse is_scheduled(Message)} of
         false -> {Client, Open, []};
         {rejected, true} -> {Client, Open, [Number]};
         {rejected, false} ->
@@ -84,13 +201,12 @@ is_scheduled(Message) ->
     Time = mc:get_annotation(dt, Message),
     is_integer(Time) andalso Time > delayed_exchange_time:now().
 
-%% Returns the numbers that were not confirmed.
-confirms(_, Open, Refused) when map_size(Open) =:= 0 -> Refused;
+confirms(_, Open, Refused) when map_size(Open) =:= 0 -> {Refused, []};
 confirms(Client0, Open, Refused) ->
     receive
         {'$gen_cast', {queue_event, _, _} = Event} ->
             {ok, Client, News} = delayed_exchange_broker:hear(Event, Client0),
             confirms(Client, maps:without([N || {_, Numbers} <- News, N <- Numbers], Open),
                      [N || {refused, Numbers} <- News, N <- Numbers] ++ Refused)
-    after ?SILENCE -> maps:keys(Open) ++ Refused
+    after ?SILENCE -> {Refused, maps:keys(Open)}
     end.

@@ -4,14 +4,20 @@
 %%   last             the position of everything confirmed so far
 %%   live             {Position, the ranges up to it that may hold messages}
 %%   {copy, Ranges}   sends batches to the caller; `compacted` if settled entries were gone, else `complete`
+%%
+%% The caller is also told how many entries were gone. A stream's messages that cannot be decoded are skipped, and the
+%% reader then exits with {skipped, Count}.
 -module(message_backup_reader).
--export([node_of/1, priorities/1, run/4]).
+-include_lib("rabbit_common/include/rabbit.hrl").
+-export([node_of/1, priorities/1, run/4, cause/2]).
 
 %% Milliseconds.
 -define(TIMEOUT, 30000).
-%% Sizes are unknown before a read, so a batch grows from one message until it reaches one of these limits.
+%% A batch ends at one of these limits, so it exceeds the second by one message at most.
 -define(BATCH_MESSAGES, 64).
 -define(BATCH_BYTES, 1000000).
+%% Bytes of memory at which a read of several Raft entries is abandoned.
+-define(READ_BYTES, 12000000).
 
 node_of(Q) ->
     case amqqueue:get_pid(Q) of
@@ -27,18 +33,36 @@ priorities(Q) ->
         _ -> [none]
     end.
 
-%% Exits with the result. Reasons of errors are cut down to their kind, because they could contain a message.
+%% Exits with the result.
 run(Q, Priority, Request, Caller) ->
     put(priority, Priority),
     Ref = monitor(process, Caller),
-    Send = fun(Messages) ->
-                   Data = << <<(byte_size(B)):32, B/binary>> || M <- Messages, B <- [term_to_binary(mc:prepare(store, M))] >>,
-                   Caller ! {batch, self(), length(Messages), Data},
-                   receive continue -> byte_size(Data); {'DOWN', Ref, _, _, _} -> exit(abandoned) end
+    Send = fun({gone, Count}) -> Caller ! {gone, self(), Count};
+              (Messages) -> send(Messages, 0, <<>>, Caller, Ref)
            end,
     exit(try {done, read(amqqueue:get_type(Q), Q, Request, Send)}
-         catch _:Reason:Stack -> {kind(Reason), [{M, F} || {M, F, _, _} <- lists:sublist(Stack, 2)]}
+         catch throw:{skipped, _} = Skipped -> Skipped;
+               _:Reason:Stack -> cause(Reason, Stack)
          end).
+
+%% Returns the bytes sent. An empty batch shows that the reader is alive.
+send([Message | Rest], Count, Data, Caller, Ref) when byte_size(Data) < ?BATCH_BYTES ->
+    Term = term_to_iovec(mc:prepare(store, Message)),
+    Size = iolist_size(Term),
+    Longer = case Size < ?BATCH_BYTES of
+                 true -> <<Data/binary, Size:32, (iolist_to_binary(Term))/binary>>;
+                 false -> iolist_to_binary([Data, <<Size:32>>, Term]) % appending would reserve twice as much
+             end,
+    send(Rest, Count + 1, Longer, Caller, Ref);
+send(Rest, Count, Data, Caller, Ref) ->
+    Size = byte_size(Data),
+    Caller ! {batch, self(), Count, Data},
+    Size > 2 * ?BATCH_BYTES andalso garbage_collect(),
+    receive continue -> ok; {'DOWN', Ref, _, _, _} -> exit(abandoned) end,
+    case Rest of [] -> Size; _ -> Size + send(Rest, 0, <<>>, Caller, Ref) end.
+
+%% An error cut down to its kind and place, because the rest could contain a message.
+cause(Reason, Stack) -> {kind(Reason), [{M, F} || {M, F, _, _} <- lists:sublist(Stack, 2)]}.
 
 kind(Reason) when tuple_size(Reason) > 0 -> kind(element(1, Reason));
 kind(Reason) -> Reason.
@@ -53,8 +77,10 @@ read(rabbit_stream_queue, Q, live, _) ->
     {Last, [{First, Last}]};
 read(rabbit_stream_queue, Q, {copy, [{From, _} | _] = Ranges}, Send) ->
     {ok, Log} = osiris:init_reader(amqqueue:get_pid(Q), From, {{?MODULE, self()}, []}),
-    osiris_log:close(copy_chunks(Log, From, element(2, lists:last(Ranges)), Send)),
-    complete;
+    case copy_chunks(Log, From, element(2, lists:last(Ranges)), Send, 0) of
+        0 -> complete;
+        Skipped -> throw({skipped, Skipped})
+    end;
 
 read(rabbit_classic_queue, Q, last, Send) -> element(1, read(rabbit_classic_queue, Q, live, Send));
 read(rabbit_classic_queue, Q, live, _) ->
@@ -64,9 +90,7 @@ read(rabbit_classic_queue, Q, live, _) ->
                       {{Next - 1, [{First, Next - 1}]}, State}
               end);
 read(rabbit_classic_queue, Q, {copy, Ranges}, Send) ->
-    lists:foldl(fun({From, To}, Result) -> copy_index(Q, From, To, 1, Send, Result) end, complete, Ranges).
-
-next_size(Size, Bytes) -> max(1, lists:min([2 * Size, ?BATCH_MESSAGES, Size * ?BATCH_BYTES div max(1, Bytes)])).
+    lists:foldl(fun({From, To}, Result) -> copy_index(Q, From, To, Send, Result) end, complete, Ranges).
 
 %% ---- Quorum queues: as Ra sends a snapshot's live entries to a new member (ra_server_proc.erl) ----
 
@@ -97,18 +121,51 @@ live(Replica) ->
 
 copy_log(_, [], _, _, _, _, Result) -> Result;
 copy_log(_, _, _, _, 20, _, _) -> error(live_entries_are_unreadable);
-copy_log(Replica, Ranges, Size, Open0, Failures, Send, Result) ->
+copy_log(Replica, Ranges, Size, Fetcher0, Failures, Send, Result) ->
     {Indexes, Rest} = take(Size, Ranges),
-    try
-        {ok, {Entries, Open}} = ra_server_proc:read_entries(Replica, Indexes, Open0, ?TIMEOUT),
-        {[map_get(Index, Entries) || Index <- Indexes], Open}
-    of
-        {Found, Segments} ->
-            Bytes = Send([Message || {_, _, {'$usr', _, Command, _}} <- Found, Message <- message_of(Command)]),
-            copy_log(Replica, Rest, next_size(Size, Bytes), Segments, 0, Send, Result)
-    catch _:_ -> % Only what the queue no longer holds may be skipped.
-        {_, Live} = live(Replica),
-        copy_log(Replica, intersection(Ranges, Live), 1, undefined, Failures + 1, Send, compacted)
+    case fetch(Replica, Indexes, Fetcher0) of
+        {ok, Messages, Fetcher} -> copy_log(Replica, Rest, next_size(Size, Send(Messages)), Fetcher, 0, Send, Result);
+        too_large -> copy_log(Replica, Ranges, 1, undefined, Failures, Send, Result);
+        failed -> % Only what the queue no longer holds may be skipped.
+            {_, Live} = live(Replica),
+            Left = intersection(Ranges, Live),
+            Send({gone, positions(Ranges) - positions(Left)}),
+            copy_log(Replica, Left, 1, undefined, Failures + 1, Send, compacted)
+    end.
+
+%% Ra tells no entry's size before it has read it. So a read is sized by the one before, and runs in a process that the
+%% runtime kills if large messages follow small ones.
+next_size(Size, Bytes) -> max(1, lists:min([2 * Size, ?BATCH_MESSAGES, Size * ?BATCH_BYTES div max(1, Bytes)])).
+
+fetch(Replica, Indexes, undefined) ->
+    Reader = self(),
+    {Fetcher, _} = spawn_monitor(fun() -> monitor(process, Reader), fetcher(Replica, Reader, undefined) end),
+    fetch(Replica, Indexes, Fetcher);
+fetch(_, Indexes, Fetcher) ->
+    Fetcher ! {fetch, Indexes},
+    receive
+        {Fetcher, Messages} -> {ok, Messages, Fetcher};
+        {'DOWN', _, _, Fetcher, killed} when length(Indexes) > 1 -> too_large;
+        {'DOWN', _, _, Fetcher, _} -> failed
+    end.
+
+%% It keeps a segment file open between reads.
+fetcher(Replica, Reader, Open0) ->
+    receive
+        {fetch, Indexes} ->
+            Limit = case Indexes of [_] -> 0; _ -> ?READ_BYTES div erlang:system_info(wordsize) end,
+            process_flag(max_heap_size, #{size => Limit, kill => true, error_logger => false, include_shared_binaries => true}),
+            Open = try
+                       {ok, {Entries, Segment}} = ra_server_proc:read_entries(Replica, Indexes, Open0, ?TIMEOUT),
+                       Reader ! {self(), [Message || Index <- Indexes, {_, _, {'$usr', _, Command, _}} <- [map_get(Index, Entries)],
+                                                     Message <- message_of(Command)]},
+                       Segment
+                   catch _:_ -> exit(failed)
+                   end,
+            process_flag(max_heap_size, 0),
+            garbage_collect(),
+            fetcher(Replica, Reader, Open);
+        {'DOWN', _, _, Reader, _} -> ok
     end.
 
 message_of(Command) -> try [rabbit_fifo:get_msg_from_cmd(Command)] catch error:function_clause -> [] end.
@@ -118,33 +175,74 @@ take(Count, [{From, To} | Ranges]) when Count > 0 ->
     {[From | More], Rest};
 take(_, Ranges) -> {[], Ranges}.
 
+positions(Ranges) -> lists:sum([To - From + 1 || {From, To} <- Ranges]).
+
 intersection([{_, To} | _] = As, [{_, Earlier} | _] = Bs) when Earlier < To -> intersection(Bs, As);
 intersection([{From, To} | As], [{Other, _} | _] = Bs) -> [{max(From, Other), To} || Other =< To] ++ intersection(As, Bs);
 intersection(_, _) -> [].
 
 %% ---- Streams: a reader sees committed chunks only ----
 
-copy_chunks(Log0, From, To, Send) ->
-    case osiris_log:read_chunk_parsed(Log0) of
-        {end_of_stream, Log} -> Log;
-        {[{Id, _} | _], Log} when Id > To -> Log;
-        {[{Id, _} | _] = Records, Log} ->
-            Send([mc_amqp:init_from_stream(Data, #{x => <<>>, rk => [<<>>]}) || Id >= From, {_, Data} <- Records]),
-            copy_chunks(Log, From, To, Send)
+%% Returns the number of messages skipped.
+copy_chunks(Log0, From, To, Send, Skipped) ->
+    case osiris_log:chunk_iterator(Log0) of
+        {end_of_stream, _} -> Skipped;
+        {ok, #{chunk_id := Id}, _, _} when Id > To -> Skipped;
+        {ok, #{chunk_id := Id}, _, Log} when Id < From -> copy_chunks(Log, From, To, Send, Skipped);
+        {ok, _, Iterator, Log} -> copy_chunks(Log, From, To, Send, Skipped + copy_chunk(Iterator, [], 0, Send))
+    end.
+
+%% A chunk holds all that the writer had at hand, which can be many large messages.
+copy_chunk(Iterator, Entries, Bytes, Send) when Bytes >= ?BATCH_BYTES ->
+    Skipped = send_entries(Entries, Send),
+    Skipped + copy_chunk(Iterator, [], 0, Send);
+copy_chunk(Iterator0, Entries, Bytes, Send) ->
+    case osiris_log:iterator_next(Iterator0) of
+        end_of_chunk -> send_entries(Entries, Send);
+        {{_, Entry}, Iterator} ->
+            Size = byte_size(case Entry of {batch, _, _, _, Data} -> Data; Data -> Data end),
+            copy_chunk(Iterator, [Entry | Entries], Bytes + max(Size, ?BATCH_BYTES div ?BATCH_MESSAGES), Send)
+    end.
+
+send_entries(Reversed, Send) ->
+    Decoded = lists:flatmap(fun decode/1, lists:reverse(Reversed)),
+    Send([Message || {ok, Message} <- Decoded]),
+    lists:sum([Count || {skipped, Count} <- Decoded]).
+
+%% Clients of the stream protocol store what they like. RabbitMQ decompresses nothing.
+decode({batch, Count, 0, _, Data}) ->
+    Decoded = [One || <<0:1, Size:31, Record:Size/binary>> <= Data, One <- decode(Record)],
+    [{skipped, max(0, Count - length(Decoded))} | Decoded];
+decode({batch, Count, _, _, _}) -> [{skipped, Count}];
+decode(Record) ->
+    try [{ok, message_backup_terms:check(mc:prepare(store, mc_amqp:init_from_stream(Record, #{x => <<>>, rk => [<<>>]})))}]
+    catch _:_ -> [{skipped, 1}]
     end.
 
 %% ---- Classic queues: the index lists each persistent message until it is acknowledged (rabbit_variable_queue.erl) ----
 
-copy_index(_, From, To, _, _, Result) when From > To -> Result;
-copy_index(Q, From, To, Size, Send, Result) ->
-    Until = min(From + Size, To + 1),
-    Messages = inside(Q, fun(State0) ->
-                                 Read = fun(Index) -> rabbit_classic_queue_index_v2:read(From, Until, Index) end,
-                                 {Entries, State} = with(field(qi, State0), State0, Read),
-                                 lists:mapfoldl(fun stored/2, State, [Entry || {_, _, _, _, true} = Entry <- Entries])
-                         end),
-    Bytes = Send(lists:map(fun({ok, Message}) -> Message end, Messages)),
-    copy_index(Q, Until, To, next_size(Size, Bytes), Send, if length(Messages) < Until - From -> compacted; true -> Result end).
+copy_index(_, From, To, _, Result) when From > To -> Result;
+copy_index(Q, From, To, Send, Result) ->
+    Most = min(From + ?BATCH_MESSAGES, To + 1),
+    {Messages, Until} =
+        inside(Q, fun(State0) ->
+                          Read = fun(Index) -> rabbit_classic_queue_index_v2:read(From, Most, Index) end,
+                          {Entries, State1} = with(field(qi, State0), State0, Read),
+                          {Batch, Next} = first_batch([Entry || {_, _, _, _, true} = Entry <- Entries], 0, Most),
+                          {Stored, State} = lists:mapfoldl(fun stored/2, State1, Batch),
+                          {{Stored, Next}, State}
+                  end),
+    Gone = Until - From - length(Messages),
+    Send({gone, Gone}),
+    Send(lists:map(fun({ok, Message}) -> Message end, Messages)),
+    copy_index(Q, Until, To, Send, if Gone > 0 -> compacted; true -> Result end).
+
+%% The entries of one batch, and the position after them.
+first_batch([], _, Until) -> {[], Until};
+first_batch([{_, Number, _, _, _} | _], Bytes, _) when Bytes >= ?BATCH_BYTES -> {[], Number};
+first_batch([{_, _, _, #message_properties{size = Size}, _} = Entry | Entries], Bytes, Until) ->
+    {Batch, Next} = first_batch(Entries, Bytes + Size, Until),
+    {[Entry | Batch], Next}.
 
 %% An error keeps the state so far, in which earlier reads may have closed files.
 stored(Entry, State) -> try read_stored(Entry, State) catch _:_ -> {unreadable, State} end.

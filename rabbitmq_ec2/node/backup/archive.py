@@ -33,8 +33,8 @@ FORMAT = 2
 DEFINITIONS, MESSAGES = "definitions", "messages"
 """The kinds of backup. A message backup includes the definitions."""
 
-QUEUE, BATCH, FINDING, END, FAILED = b"Q", b"M", b"F", b"E", b"X"
-"""Only the broker's response has the last three."""
+QUEUE, BATCH, FINDING, ALIVE, END, FAILED = b"Q", b"M", b"F", b"K", b"E", b"X"
+"""Only the broker's response has the last four."""
 
 Frame = tuple[bytes, bytes]
 Queue = tuple[str, str]

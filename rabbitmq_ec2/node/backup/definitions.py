@@ -7,10 +7,11 @@ from collections import defaultdict
 from typing import Any, Callable
 
 from rabbitmq_ec2.node.backup.findings import DEFINITION, Finding
-from rabbitmq_ec2.node.cluster.broker import Broker, quoted
+from rabbitmq_ec2.node.cluster import listings
+from rabbitmq_ec2.node.cluster.bert import Escaped
+from rabbitmq_ec2.node.cluster.broker import Broker
 from rabbitmq_ec2.node.cluster.limits import DISCARD, FILTER, HOLDING_QUEUES
 from rabbitmq_ec2.node.cluster.rotation import USERS
-from rabbitmq_ec2.node.errors import Unreachable
 from rabbitmq_ec2.node.reconcile.users import MANAGED
 
 Item = dict[str, Any]
@@ -71,37 +72,26 @@ def export(broker: Broker, report: Callable[[Finding], None] | None = None) -> t
 
 
 def _without_plugin(broker: Broker) -> Item:
-    """RabbitMQ's own export fails as a whole on one name that is not UTF-8. Then only that virtual host is left out."""
-    try:
-        return _with_internal_exchanges(broker, "")
-    except (Unreachable, RecursionError):
-        pass
-    found: Item = {section: [] for section in (*IDENTITY, "findings")}
-    found["rabbitmq_version"] = broker.get("overview?disable_stats=true", dict)["rabbitmq_version"]
-    for section in ("users", "permissions", "topic_permissions", "global_parameters"):
-        found[section] = broker.get(section.replace("_", "-"), list)
+    """RabbitMQ's own export, in which arguments have only the types of JSON."""
+    found, unlisted = listings.definitions(broker)
+    # RabbitMQ exports the bindings of internal exchanges, but not the exchanges.
+    known = {identity("exchanges", item) for item in found["exchanges"]}
+    listed = broker.get(f"exchanges?disable_stats=true&columns={_EXCHANGE_FIELDS}", list)
+    found["exchanges"] += [item for item in listed if item["internal"] and identity("exchanges", item) not in known]
     found["global_parameters"] = [one for one in found["global_parameters"] if not one["name"].startswith("internal")]
-    for vhost in broker.get("vhosts?disable_stats=true", list):
-        name = vhost["name"]
-        found["vhosts"].append({"name": name, "limits": {}, "metadata": vhost["metadata"]})
-        try:
-            part = _with_internal_exchanges(broker, f"/{quoted(name)}")
-        except (Unreachable, RecursionError):
-            reason = "RabbitMQ cannot export them; look for a name or an argument name that is not UTF-8"
-            found["findings"].append({"kind": DEFINITION, "vhost": name, "name": "all objects", "reason": reason})
-            continue
-        for section in ("exchanges", "queues", "bindings", "policies", "parameters"):
-            found[section] += [{**item, "vhost": name} for item in part.get(section, ())]
-    return found
-
-
-def _with_internal_exchanges(broker: Broker, scope: str) -> Item:
-    """RabbitMQ exports the bindings of internal exchanges, but not the exchanges."""
-    found: Item = broker.get(f"definitions{scope}", dict)
-    listed = broker.get(f"exchanges{scope}?disable_stats=true&columns={_EXCHANGE_FIELDS}", list)
-    known = {(item.get("vhost"), item["name"]) for item in found["exchanges"]}
-    found["exchanges"] += [
-        item for item in listed if item["internal"] and (None if scope else item["vhost"], item["name"]) not in known
+    missing = [
+        (vhost, f"bindings: {name}", "RabbitMQ cannot list this exchange's bindings") for vhost, name in unlisted
+    ]
+    for section in IDENTITY:
+        items, found[section] = found[section], []
+        for item in items:
+            if flaw := next((leaf for leaf in listings.leaves(item) if isinstance(leaf, Escaped)), None):
+                names = (item[field] for field in ("name", "user", "source", "destination") if field in item)
+                missing.append((item.get("vhost", ""), f"{section}: {' '.join(names)}", flaw.reason))
+            else:
+                found[section].append(item)
+    found["findings"] = [
+        {"kind": DEFINITION, "vhost": vhost, "name": name, "reason": why} for vhost, name, why in missing
     ]
     return found
 

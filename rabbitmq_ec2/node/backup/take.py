@@ -116,5 +116,6 @@ def _messages(host: Host, progress: Callable[[int], None]) -> Iterator[Frame]:
             if host.clock.monotonic() - reported > PROGRESS_SECONDS:
                 progress(size)
                 reported = host.clock.monotonic()
-            yield kind, payload
+            if kind != archive.ALIVE:
+                yield kind, payload
     raise NotYet("RabbitMQ ended the copy early")

@@ -10,7 +10,15 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from rabbitmq_ec2.node.backup.archive import Queue
-from rabbitmq_ec2.node.backup.definitions import DEFINITIONS_API, IDENTITY, RESTORE_API, Definitions, Item, export
+from rabbitmq_ec2.node.backup.definitions import (
+    DEFINITIONS_API,
+    IDENTITY,
+    RESTORE_API,
+    Definitions,
+    Item,
+    cluster_id,
+    export,
+)
 from rabbitmq_ec2.node.backup.findings import printable
 from rabbitmq_ec2.node.cluster.broker import Broker, quoted
 from rabbitmq_ec2.node.errors import Unreachable
@@ -30,6 +38,8 @@ _REASONS = {
     "queue_is_full": "the queue is full; repeat the restore when it has room",
     "queue_is_full_or_unavailable": "the queue is full or unavailable",
     "resource_alarm": "a node has a memory or disk alarm",
+    "over_budget": "the virtual host is over its budget; repeat the restore when its queues are shorter",
+    "failed": "an error in RabbitMQ; see `rabbitmq-ec2 logs --service rabbitmq`",
     "older_plugin": "a node runs an earlier release; finish the deployment first",
 }
 
@@ -167,9 +177,16 @@ def restore_messages(
         if reason := _refusal(broker, "PUT", _path(job.queue, is_current=is_current), body):
             refused[job] = _REASONS.get(reason, reason)
 
+    def tally(job: Job, last: Counter[str]) -> Counter[str]:
+        try:
+            return _tally(broker, job)
+        except Unreachable as error:
+            refused.setdefault(job, _own_failure(broker, error))
+            return last
+
     for job in jobs:  # claimed first, so that a concurrent restore from another backup is refused
         append(job, 0, b"")
-    before = {job: _tally(broker, job) for job in jobs}
+    before = {job: tally(job, Counter()) for job in jobs}
     takers: dict[Queue, list[Job]] = defaultdict(list)
     for job in jobs:
         if job not in refused and before[job]["position"] < job.total:
@@ -181,7 +198,7 @@ def restore_messages(
                 append(job, first, data)
                 progress(0 if job in refused else end - max(first, done))
                 time.sleep(max(0.0, len(data) / (mibps * 1024**2) - (time.monotonic() - began)) if mibps else 0)
-    return [_outcome(job, before[job], _tally(broker, job), refused.get(job, "")) for job in jobs]
+    return [_outcome(job, before[job], tally(job, before[job]), refused.get(job, "")) for job in jobs]
 
 
 def _tally(broker: Broker, job: Job) -> Counter[str]:
@@ -218,11 +235,15 @@ def _path(queue: Queue, *, is_current: bool) -> str:
 
 
 def _refusal(broker: Broker, method: str, path: str, body: Mapping[str, Any]) -> str:
-    """The broker's reason for refusing a change, if it does. Raises Unreachable for any other failure."""
+    """Why a change failed, if it did. Raises Unreachable if the whole cluster does not answer."""
     try:
         broker.change(method, path, body, timeout=TIMEOUT_SECONDS)
     except Unreachable as error:
-        if reason := str(error).partition(": HTTP 400: ")[2]:
-            return printable(reason)
-        raise
+        return printable(str(error).partition(": HTTP 400: ")[2]) or _own_failure(broker, error)
     return ""
+
+
+def _own_failure(broker: Broker, error: Unreachable) -> str:
+    """One object's error or timeout must not end the restore of the others. Raises Unreachable if it is not alone."""
+    cluster_id(broker)
+    return printable(str(error))

@@ -1,0 +1,59 @@
+%% Decides what becomes of a backup's delayed messages. The live delay queue may still hold those that are not due, and a
+%% restore of one queue must not deliver them to the others.
+-module(message_backup_delayed).
+-include_lib("rabbit_common/include/resource.hrl").
+-export([mark/1, waiting_after/2, fate/4]).
+
+%% [Mark], which tells this delay queue from a later one of the same name. The first backup makes it.
+mark(QName) ->
+    Add = fun(Q) -> amqqueue:set_options(Q, maps:merge(#{mark => base64:encode(rabbit_guid:gen())}, amqqueue:get_options(Q))) end,
+    try
+        {ok, Q} = rabbit_amqqueue:lookup(QName),
+        Marked = case amqqueue:get_options(Q) of #{mark := _} -> Q; _ -> rabbit_amqqueue:update(QName, Add) end,
+        [map_get(mark, amqqueue:get_options(Marked))]
+    catch error:_ -> [] % it was deleted
+    end.
+
+%% The time after which the backup's messages come due from the live queue anyway, or `never`. Origins has the mark of
+%% the queue that was backed up, and the key under which the backup would have been restored into this one.
+waiting_after(Q, Origins) ->
+    Options = amqqueue:get_options(Q),
+    Known = [maps:get(mark, Options, none) | maps:keys(maps:get(restores, Options, #{}))],
+    case delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q)) andalso Known -- Origins =/= Known
+         andalso quorum_compat_queue:query(Q, query_messages_total) =/= {ok, 0} of
+        true -> delayed_exchange_time:now();
+        false -> never
+    end.
+
+%% {add, Message}, `waiting` or `unrouted`. Only is `all`, or the one queue that may get the message.
+fate(Message, DelayQueue, Only, WaitingAfter) ->
+    case targets(Message, DelayQueue, Only) of
+        [] -> unrouted;
+        Targets ->
+            case WaitingAfter =/= never andalso delayed_exchange_broker:due(Message) > WaitingAfter of
+                true -> waiting;
+                false -> {add, only_for(Targets, Message)}
+            end
+    end.
+
+%% An earlier restore may have chosen a message's queues. They are named with the virtual host that they had then.
+targets(Message, #resource{virtual_host = VHost} = DelayQueue, Only) ->
+    Targets = case delayed_exchange_broker:left(Message) of
+                  all when Only =:= all -> all;
+                  all -> delayed_exchange_broker:targets(delayed_exchange_broker:exchange_of(DelayQueue),
+                                                         delayed_exchange_broker:released(Message));
+                  Left -> [{QName#resource{virtual_host = VHost}, Details} || {QName, Details} <- Left]
+              end,
+    Targets =/= unknown orelse throw(queue_is_full_or_unavailable),
+    case Only of all -> Targets; _ -> [Target || {QName, _} = Target <- Targets, QName =:= Only] end.
+
+%% The annotation that delayed_exchange_broker:left/1 reads. A worker would drop it while it set a TTL aside.
+only_for(all, Message) -> Message;
+only_for(Targets, Message) ->
+    Paused = case delayed_exchange_broker:expires(Message) of
+                 true -> delayed_exchange_broker:set_aside_ttl(Message);
+                 false -> Message
+             end,
+    Restricted = mc:set_annotation(delayed_exchange_left, Targets, Paused),
+    Targets = delayed_exchange_broker:left(Restricted),
+    Restricted.

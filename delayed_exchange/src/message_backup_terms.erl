@@ -1,0 +1,39 @@
+%% Turns a backup's bytes into messages. A backup comes from a bucket, and is trusted no more than a client: decoding
+%% creates no atom and no function, and takes memory only in proportion to the input.
+-module(message_backup_terms).
+-export([messages/1, check/1]).
+
+-define(VERSION, 131).
+-define(SMALL_TUPLE, 104).
+%% The atoms of a stored message are in the code of these.
+-define(APPLICATIONS, [rabbit, rabbit_common, amqp10_common, rabbitmq_mqtt, rabbitmq_quorum_delayed_exchange]).
+
+%% Raises if one is invalid. The tag rules out a compressed term.
+messages(<<>>) -> [];
+messages(<<Size:32, Bytes:Size/binary, Rest/binary>>) ->
+    <<?VERSION, ?SMALL_TUPLE, _/binary>> = Bytes,
+    {Message, Size} = decode(Bytes),
+    [check(Message) | messages(Rest)].
+
+%% A node loads a module, and with it the atoms, only when it first needs it.
+decode(Bytes) ->
+    try binary_to_term(Bytes, [safe, used])
+    catch error:badarg ->
+        _ = code:ensure_modules_loaded([Module || Application <- ?APPLICATIONS,
+                                                  {ok, Modules} <- [application:get_key(Application, modules)],
+                                                  Module <- Modules]),
+        binary_to_term(Bytes, [safe, used])
+    end.
+
+%% What a queue's state machine would crash on must fail here.
+check({mc, Protocol, _, #{}} = Message) ->
+    true = lists:member(Protocol, [mc_amqpl, mc_amqp, mc_mqtt]) andalso is_data(Message),
+    true = lists:all(fun(N) -> N =:= undefined orelse is_integer(N) end,
+                     [delayed_exchange_broker:size(Message), mc:ttl(Message), mc:priority(Message),
+                      mc:get_annotation(rts, Message), mc:get_annotation(dt, Message)]),
+    Message.
+
+is_data([Head | Tail]) -> is_data(Head) andalso is_data(Tail);
+is_data(Tuple) when is_tuple(Tuple) -> is_data(tuple_to_list(Tuple));
+is_data(#{} = Map) -> is_data(maps:to_list(Map));
+is_data(Term) -> is_binary(Term) orelse is_atom(Term) orelse is_number(Term) orelse Term =:= [].
