@@ -44,12 +44,14 @@
 
 register() ->
     ok = rabbit_registry:register(exchange, ?TYPE, ?MODULE),
+    ok = delayed_exchange_access:register(),
     ok = rabbit_registry:register(channel_interceptor, atom_to_binary(?MODULE), ?MODULE),
     rabbit_msg_interceptor:add([{?MODULE, #{}}]).
 
 unregister() ->
     ok = rabbit_msg_interceptor:remove([{?MODULE, #{}}]),
     ok = rabbit_registry:unregister(channel_interceptor, atom_to_binary(?MODULE)),
+    ok = delayed_exchange_access:unregister(),
     rabbit_registry:unregister(exchange, ?TYPE).
 
 %% ---- Exchange type ----
@@ -71,7 +73,13 @@ create(Serial, #exchange{name = Name} = X) ->
     ensure_queue(Name),
     (inner(X)):create(Serial, X).
 
-validate_binding(X, B) -> maybe ok ?= delayed_exchange_guard:check_binding(B), (inner(X)):validate_binding(X, B) end.
+validate_binding(X, B) ->
+    maybe
+        ok ?= delayed_exchange_guard:check_binding(B),
+        ok ?= case inner_type(X) of <<"topic">> -> delayed_exchange_access:check_binding(B); _ -> ok end,
+        (inner(X)):validate_binding(X, B)
+    end.
+
 delete(Serial, X) -> (inner(X)):delete(Serial, X). % what waits goes on its way when it is due: see remove_if_unused
 policy_changed(X1, X2) -> (inner(X1)):policy_changed(X1, X2).
 add_binding(Serial, X, B) -> (inner(X)):add_binding(Serial, X, B).
@@ -141,11 +149,13 @@ show_late(Milliseconds) ->
 %% ---- Interceptors ----
 
 %% A message's own TTL begins when it reaches its queues: while it waits, it stands aside.
-intercept(Msg, #{vhost := VHost, protocol := Protocol}, incoming, _) ->
+intercept(Msg, #{vhost := VHost, protocol := Protocol} = Context, incoming, _) ->
     delayed_exchange_guard:check_message(Msg, Protocol),
-    case expires(Msg) andalso delay(Msg) > 0 andalso exists(rabbit_misc:r(VHost, exchange, mc:exchange(Msg))) of
-        true -> set_aside_ttl(Msg);
-        false -> Msg
+    case mc:exchange(Msg) =/= <<>> andalso rabbit_exchange:lookup(rabbit_misc:r(VHost, exchange, mc:exchange(Msg))) of
+        {ok, #exchange{name = XName, type = 'x-delayed-message'} = X} ->
+            inner_type(X) =:= <<"topic">> andalso delayed_exchange_guard:check_topics(XName, Msg, Context),
+            case expires(Msg) andalso delay(Msg) > 0 of true -> set_aside_ttl(Msg); false -> Msg end;
+        _ -> Msg
     end;
 intercept(Msg, _, _, _) -> Msg.
 

@@ -1,9 +1,9 @@
-%% Keeps everything but its exchange and its worker away from a queue of delayed messages.
-%% RabbitMQ itself refuses to declare or delete the queue.
+%% Keeps everything but its exchange and its worker away from a queue of delayed messages, where no permission on that
+%% queue is checked (delayed_exchange_access): routing, and shovels and federation links without a user.
 -module(delayed_exchange_guard).
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
--export([check_method/1, check_message/2, check_binding/1, remove_bindings/0]).
+-export([check_method/1, check_message/2, check_topics/3, check_binding/1, remove_bindings/0]).
 
 -define(REFUSAL, "queue '~ts' belongs to its delayed exchange").
 
@@ -18,8 +18,14 @@ check_method(_) -> ok.
 
 %% The default exchange reaches any queue: by routing key, by CC or BCC header, or by AMQP 1.0 address.
 check_message(Msg, Protocol) ->
-    [refuse(Protocol, Key) || mc:exchange(Msg) =:= <<>>, Key <- mc:routing_keys(Msg),
-                              delayed_exchange_broker:is_delay_queue(Key)].
+    [refuse(Protocol, ?REFUSAL, [Key]) || mc:exchange(Msg) =:= <<>>, Key <- mc:routing_keys(Msg),
+                                          delayed_exchange_broker:is_delay_queue(Key)].
+
+check_topics(XName, Msg, #{protocol := Protocol} = Context) ->
+    maybe
+        {error, #amqp_error{explanation = Text}} ?= delayed_exchange_access:check_publish(XName, mc:routing_keys(Msg), Context),
+        refuse(Protocol, "~ts", [Text])
+    end.
 
 %% For bindings from a delayed exchange, however they are created.
 check_binding(#binding{destination = To}) ->
@@ -28,7 +34,7 @@ check_binding(#binding{destination = To}) ->
         false -> ok
     end.
 
-%% RabbitMQ has no hook to refuse a binding from another exchange type that is created through the HTTP API.
+%% RabbitMQ has no hook to refuse a binding from another exchange type in a definition import.
 remove_bindings() ->
     [begin
          logger:warning("Removing the binding from ~ts: " ?REFUSAL, [rabbit_misc:rs(From), QName#resource.name]),
@@ -39,7 +45,7 @@ remove_bindings() ->
 %% RabbitMQ strips line breaks from names after the interceptors have run.
 check_name(Name) ->
     delayed_exchange_broker:is_delay_queue(<< <<C>> || <<C>> <= Name, C =/= $\n, C =/= $\r >>) andalso
-        refuse(amqp091, Name).
+        refuse(amqp091, ?REFUSAL, [Name]).
 
-refuse(amqp10, Name) -> rabbit_amqp_util:protocol_error({symbol, <<"amqp:unauthorized-access">>}, ?REFUSAL, [Name]);
-refuse(_, Name) -> rabbit_misc:protocol_error(access_refused, ?REFUSAL, [Name]).
+refuse(amqp10, Format, Args) -> rabbit_amqp_util:protocol_error({symbol, <<"amqp:unauthorized-access">>}, Format, Args);
+refuse(_, Format, Args) -> rabbit_misc:protocol_error(access_refused, Format, Args).

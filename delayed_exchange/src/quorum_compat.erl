@@ -1,5 +1,5 @@
 %% Interceptors that make quorum queues behave as AMQP 0-9-1 applications written for classic queues expect.
-%% They run in the channel's process, before RabbitMQ handles the method. docs/queues.md lists the behavior.
+%% They run in the channel's process, before RabbitMQ authorizes and handles the method. docs/queues.md lists the behavior.
 -module(quorum_compat).
 -behaviour(rabbit_channel_interceptor).
 -behaviour(rabbit_msg_interceptor).
@@ -15,6 +15,7 @@
 
 %% Storage and placement hints for classic queues. Quorum queues refuse them, and no client can observe their effect.
 -define(HINTS, [<<"x-queue-mode">>, <<"x-queue-version">>, <<"x-queue-master-locator">>]).
+-define(DAY, 86400000).
 
 register() ->
     case delayed_exchange_parts:runs(?MODULE) of
@@ -34,23 +35,44 @@ description() -> [{description, <<"Classic queue semantics for quorum queues">>}
 %% (rabbitmq_sharding claims queue.declare and basic.consume).
 applies_to() -> [].
 
-init(Channel) -> {rabbit_channel:get_vhost(Channel), rabbit_channel:get_user(Channel)}.
+init(Channel) ->
+    User = rabbit_channel:get_user(Channel),
+    follow_refresh(rabbit_access_control:expiry_timestamp(User)),
+    {rabbit_channel:get_vhost(Channel), User}.
+
+%% RabbitMQ does not tell interceptors when a client refreshes its token. Shortly before the token expires, the channel
+%% calls init/1 again. It is closed if there is no new one.
+follow_refresh(never) -> ok;
+follow_refresh(Expiry) ->
+    Channel = self(),
+    Milliseconds = min(?DAY, max(500, (Expiry - 2) * 1000 - os:system_time(millisecond))),
+    spawn(fun() ->
+                  Ref = monitor(process, Channel),
+                  receive {'DOWN', Ref, _, _, _} -> ok
+                  after Milliseconds -> gen_server2:call(Channel, refresh_interceptors, infinity)
+                  end
+          end).
 
 intercept(Method, Content, {VHost, User}) -> {method(Method, VHost, User), Content}.
 
 intercept(Msg, #{protocol := amqp091, vhost := VHost}, incoming, _) -> quorum_compat_tx:published(Msg, VHost), Msg;
 intercept(Msg, _, _, _) -> Msg.
 
-method(#'queue.declare'{queue = Name} = Declare, VHost, User) ->
-    QName = rabbit_misc:r(VHost, queue, Name),
-    quorum_compat_lease:renew(QName),
-    case creates_quorum_queue(Declare, QName) of
+method(#'queue.declare'{queue = Name, passive = Passive} = Declare, VHost, User) ->
+    QName = queue(VHost, Name),
+    %% RabbitMQ authorizes a server-named queue under the name that it generates. Nothing is stored for it here.
+    Permitted = Name =:= <<>> orelse permits(User, QName, [configure] ++ [P || Passive, P <- [read, write]]),
+    Permitted andalso quorum_compat_lease:renew(QName),
+    case Permitted andalso creates_quorum_queue(Declare, QName) of
         true -> Declare#'queue.declare'{arguments = arguments(QName, Declare#'queue.declare'.arguments, User)};
-        false -> Declare
+        false -> Permitted andalso quorum_compat_stream:declared(Declare, QName, User), Declare
     end;
-method(#'basic.consume'{queue = Name, exclusive = Exclusive, arguments = Args} = Consume, VHost, _) ->
-    QName = rabbit_misc:r(VHost, queue, Name),
-    Consume#'basic.consume'{arguments = quorum_compat_consumers:admit(QName, Exclusive, Args)};
+method(#'basic.consume'{queue = Name, exclusive = Exclusive, arguments = Args} = Consume, VHost, User) ->
+    QName = queue(VHost, Name),
+    case permits(User, QName, [read]) of
+        true -> Consume#'basic.consume'{arguments = quorum_compat_consumers:admit(QName, Exclusive, Args)};
+        false -> Consume
+    end;
 method(#'basic.qos'{global = true, prefetch_count = Count} = Qos, _, _) ->
     quorum_compat_consumers:set_prefetch(Count),
     Qos;
@@ -58,6 +80,17 @@ method(#'tx.select'{} = Select, _, _) -> quorum_compat_tx:select(), Select;
 method(#'tx.rollback'{} = Rollback, _, _) -> quorum_compat_tx:rollback(), Rollback;
 method(#'tx.commit'{} = Commit, _, _) -> quorum_compat_tx:commit(), Commit;
 method(Method, _, _) -> Method.
+
+%% RabbitMQ strips line breaks from names after the interceptors have run.
+queue(VHost, Name) -> rabbit_misc:r(VHost, queue, binary:replace(Name, [<<"\r">>, <<"\n">>], <<>>, [global])).
+
+%% Whether the user has any of these permissions. If not, the method goes on unchanged and RabbitMQ refuses it.
+permits(User, QName, Permissions) ->
+    lists:any(fun(Permission) ->
+                      try rabbit_access_control:check_resource_access(User, QName, Permission, #{}) =:= ok
+                      catch exit:#amqp_error{} -> false
+                      end
+              end, Permissions).
 
 creates_quorum_queue(#'queue.declare'{passive = false, durable = true, exclusive = false, auto_delete = false,
                                       arguments = Args}, #resource{virtual_host = VHost} = QName) ->

@@ -10,6 +10,13 @@
 this_erlang_has_the_functions_that_the_plugin_calls_test() ->
     ?assertEqual([], [Call || {Module, _, _} = Call <- delayed_exchange_check:missing(), code:which(Module) =/= non_existing]).
 
+%% ---- Authorization ----
+
+every_form_of_a_backend_is_chained_once_test_() ->
+    [?_assertEqual({a, Authz ++ [delayed_exchange_access]}, Chained)
+     || {Backend, Authz} <- [{a, [a]}, {{a, b}, [b]}, {{a, [b, c]}, [b, c]}],
+        Once <- [delayed_exchange_access:chained(Backend)], Chained <- [Once, delayed_exchange_access:chained(Once)]].
+
 %% ---- Delays ----
 
 delay_test_() ->

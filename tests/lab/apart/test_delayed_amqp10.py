@@ -32,6 +32,14 @@ CLIENT = """
         {ok, Message} = amqp10_client:get_msg(Receiver, 9000),
         Message
     end,
+    Management = fun() ->
+        {ok, Pair} = rabbitmq_amqp_client:attach_management_link_pair_sync(Session, <<"management">>),
+        Pair
+    end,
+    Outcome = fun(Returned) ->
+        Ended = receive {amqp10_event, {session, _, {ended, Why}}} -> Why after 1000 -> Returned end,
+        lists:flatten(io_lib:format("~0p", [Ended]))
+    end,
     Begun = os:system_time(millisecond),
 """
 
@@ -45,7 +53,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Brokers]:
             channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "direct"})
             channel.queue_declare("later", durable=True)
             channel.queue_bind("later", "later", "k")
-        broker.load("amqp10_client")
+        broker.load("rabbitmq_amqp_client")
         yield broker
 
 
@@ -110,3 +118,34 @@ def test_publishing_to_the_delay_queue_is_refused(broker: Brokers) -> None:
         Result = receive {amqp10_event, {session, _, {ended, Error}}} -> Error after 5000 -> accepted end
     """
     assert "belongs to its delayed exchange" in client(broker, sent)
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        'amqp10_client:attach_receiver_link(Session, <<"r">>, <<"/queues/amq.delayed.later">>, settled)',
+        'rabbitmq_amqp_client:purge_queue(Management(), <<"amq.delayed.later">>)',
+        'rabbitmq_amqp_client:bind_queue(Management(), <<"amq.delayed.later">>, <<"amq.fanout">>, <<>>, #{})',
+    ],
+    ids=["consume", "purge", "bind"],
+)
+def test_waiting_messages_are_out_of_reach(broker, use):
+    with broker.channel() as channel:
+        channel.basic_publish("later", "k", b"x", pika.BasicProperties(headers={"x-delay": 5000}))
+        assert "belongs to its delayed exchange" in client(broker, f"Result = Outcome(catch {use})")
+        assert next(channel.consume("later", auto_ack=True, inactivity_timeout=10))[2] == b"x"
+
+
+def test_topic_permissions_apply(broker):
+    with broker.channel() as channel:
+        channel.exchange_declare("topics", "x-delayed-message", arguments={"x-delayed-type": "topic"})
+    broker.api("PUT", "topic-permissions/%2F/guest", {"exchange": "topics", "write": "^own$", "read": "^own$"})
+    bind = 'Result = rabbitmq_amqp_client:bind_queue(Management(), <<"later">>, <<"topics">>, <<"KEY">>, #{})'
+    assert client(broker, bind.replace("KEY", "own")) == "ok"
+    assert "400" in client(broker, bind.replace("KEY", "other"))
+    sent = """
+        {ok, Sender} = amqp10_client:attach_sender_link_sync(Session, <<"s">>, <<"/exchanges/topics/other">>),
+        receive {amqp10_event, {link, Sender, credited}} -> ok after 5000 -> error(no_credit) end,
+        Result = Outcome(amqp10_client:send_msg(Sender, amqp10_msg:new(<<"tag">>, <<"x">>)))
+    """
+    assert "write access to topic 'other'" in client(broker, sent)

@@ -385,14 +385,15 @@ def test_routes_into_the_delay_queue_are_refused(broker, channel, name, delayed)
     ):
         with broker.channel() as other, pytest.raises(ChannelClosedByBroker, match="belongs to its delayed exchange"):
             route(other)
-    with pytest.raises(urllib.error.HTTPError, match="400"):
+    with pytest.raises(urllib.error.HTTPError, match="401"):
         broker.api("POST", f"bindings/%2F/e/{name}/q/{delayed}", {})
 
 
 @pytest.mark.drill
 def test_a_binding_that_cannot_be_refused_causes_no_loop_and_is_removed(broker, channel, name, delayed):
     channel.exchange_bind("amq.fanout", name)
-    broker.api("POST", f"bindings/%2F/e/amq.fanout/q/{delayed}", {})
+    binding = {"source": "amq.fanout", "destination": delayed, "destination_type": "queue", "routing_key": ""}
+    broker.api("POST", "definitions/%2F", {"bindings": [binding]})
     for delay in (0, 100):
         send(channel, name, 1, name, headers={"x-delay": delay})
     time.sleep(1)
