@@ -9,7 +9,7 @@ from aws_cdk import aws_logs as logs
 from constructs import Construct
 
 from rabbitmq_ec2.constructs.deployment_checks import placement_check
-from rabbitmq_ec2.constructs.vpc import add_endpoints
+from rabbitmq_ec2.constructs.vpc import add_endpoints, add_gateways
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.network import VpcCreate, VpcImport
 from rabbitmq_ec2.stacks.deployment import DeploymentStack
@@ -31,6 +31,8 @@ class NetworkStack(DeploymentStack):
             self.vpc = self._import(environment, environment.vpc.import_)
         if environment.vpc.endpoints:
             add_endpoints(self, self.vpc, self.subnets, self.cidr)
+        else:
+            add_gateways(self.vpc, self.subnets)
         placement_check(self, environment, self.node.children, with_storage=False)
 
     def _create(self, environment: Environment, wanted: VpcCreate) -> ec2.IVpc:

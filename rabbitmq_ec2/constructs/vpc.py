@@ -5,8 +5,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 import aws_cdk as cdk
+import jsii
 from aws_cdk import aws_ec2 as ec2
-from constructs import Construct
+from constructs import Construct, IConstruct
 
 from rabbitmq_ec2.constructs import lookups
 from rabbitmq_ec2.constructs.cluster_settings import refusal
@@ -100,19 +101,35 @@ def shared_endpoints(vpc: ec2.IVpc, subnets: Mapping[str, ec2.ISubnet], cidr: st
     return [one for found in ExistingEndpoints(vpc).by_route(subnets.values()) for one in found]
 
 
+def add_gateways(vpc: ec2.IVpc, subnets: Mapping[str, ec2.ISubnet]) -> None:
+    """Route S3 and DynamoDB through gateway endpoints where the app does not. They are free, and NAT bills each GB."""
+    if not isinstance(vpc, ec2.Vpc):
+        return  # gateways live in route tables, which in an imported VPC are its owner's
+    existing = ExistingEndpoints(vpc)
+    for name, gateway in {
+        "S3": ec2.GatewayVpcEndpointAwsService.S3,  # backups, the bundle, mirrored artifacts, Amazon Linux's packages
+        "DynamoDb": ec2.GatewayVpcEndpointAwsService.DYNAMODB,  # node ownership
+    }.items():
+        if unrouted := [one for one in subnets.values() if not existing.gateways(name.lower(), one)]:
+            selection = ec2.SubnetSelection(subnets=unrouted)
+            vpc.add_gateway_endpoint(_free_id(vpc, name, unrouted), service=gateway, subnets=[selection])
+
+
+def add_gateways_last(scope: Construct, vpc: ec2.IVpc, subnets: Mapping[str, ec2.ISubnet]) -> None:
+    """`add_gateways` during synthesis, so that endpoints which the app defines after the cluster count too."""
+
+    @jsii.implements(cdk.IAspect)
+    class Gateways:
+        def visit(self, _: IConstruct) -> None:
+            add_gateways(vpc, subnets)
+
+    cdk.Aspects.of(Construct(scope, "Gateways")).add(Gateways(), priority=cdk.AspectPriority.MUTATING)
+
+
 def add_endpoints(scope: Construct, vpc: ec2.IVpc, subnets: Mapping[str, ec2.ISubnet], cidr: str) -> None:
     """Add to `vpc` the endpoints that nodes call and that the app lacks, and their security group to `scope`."""
+    add_gateways(vpc, subnets)
     existing = ExistingEndpoints(vpc)
-    if isinstance(vpc, ec2.Vpc):
-        # Gateways live in route tables, which in an imported VPC are its owner's: S3 and DynamoDB are reached there
-        # as its own routes say.
-        for name, gateway in {
-            "S3": ec2.GatewayVpcEndpointAwsService.S3,  # the bundle, mirrored artefacts, Amazon Linux's packages
-            "DynamoDb": ec2.GatewayVpcEndpointAwsService.DYNAMODB,  # node ownership
-        }.items():
-            if unrouted := [one for one in subnets.values() if not existing.gateways(name.lower(), one)]:
-                selection = ec2.SubnetSelection(subnets=unrouted)
-                vpc.add_gateway_endpoint(_free_id(vpc, name, unrouted), service=gateway, subnets=[selection])
     missing = [service for service in INTERFACE_ENDPOINTS if not existing.interfaces(service)]
     if not missing:
         return

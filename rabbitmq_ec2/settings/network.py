@@ -40,5 +40,5 @@ class Vpc(Section):
     endpoints: bool = Field(
         default=True,
         description="Create VPC endpoints for the AWS APIs that nodes call, so they need no internet access. Set to "
-        "false if an imported VPC has them.",
+        "false if an imported VPC has them. A created VPC always gets the free gateway endpoints of S3 and DynamoDB.",
     )

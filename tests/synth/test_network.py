@@ -68,7 +68,7 @@ def test_boot_reaches_every_api_it_calls_without_an_internet_path(synthesis: Syn
     }
     assert interfaces == (wanted if synthesis.environment.vpc.endpoints else set())
     gateways = [e for e in synthesis.properties("AWS::EC2::VPCEndpoint") if e["VpcEndpointType"] == "Gateway"]
-    assert len(gateways) == (2 if synthesis.environment.vpc.endpoints and synthesis.environment.vpc.create else 0)
+    assert len(gateways) == (2 if synthesis.environment.vpc.create else 0)
     assert all(len(gateway["RouteTableIds"]) == 3 for gateway in gateways)
 
 
