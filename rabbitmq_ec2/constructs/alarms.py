@@ -147,11 +147,12 @@ def cluster_alarms(
             _rotations(alarms, measures, environment),
         ),
         alarms.any_of("stale-backup", "Backups are failing or overdue.", _backups(alarms, measures)),
+        *_vault(alarms, measures),
         *_reserves(alarms, measures),
     ]
 
 
-# To add an alarm, add a call to one of these six and a section of the same name to docs/runbook.md.
+# To add an alarm, add a call to one of these functions and a section of the same name to docs/runbook.md.
 # fmt: off
 
 
@@ -267,15 +268,28 @@ def _backups(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]:
             "The last good backup of definitions or messages is too old.",
             measures.cluster(names.BACKUP_OVERDUE), ">", 0, minutes=5, no_data=SILENCE_IS_FINE, section="stale-backup",
         ),
-        *(
-            alarms.on(
-                f"stale-backup-vault-{job}",
-                f"An AWS Backup {job} job failed.",
-                failed, ">", 0, minutes=1, no_data=SILENCE_IS_FINE, section="stale-backup",
-            )
-            for job, failed in measures.failed_vault_jobs.items()
-        ),
     ]
+
+
+def _vault(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]:
+    """Apart from `stale-backup`: it lasts until the next day's job, and must not hide that the nodes' backups fail."""
+    causes = [
+        alarms.on(
+            f"stale-backup-vault-{job}",
+            f"The last AWS Backup {job} job failed, expired, was aborted, is incomplete or is overdue.",
+            failed, ">", 0, minutes=1, no_data=cloudwatch.TreatMissingData.IGNORE, section="stale-backup-vault",
+        )
+        for job, failed in measures.failed_vault_jobs.items()
+    ]
+    if not causes:
+        return []
+    staging = alarms.on(  # one run with Lambda's two retries is not enough
+        "stale-backup-vault-staging",
+        "The function that stages backups for AWS Backup and checks its jobs keeps failing.",
+        measures.staging_errors, ">", 0,
+        minutes=4, spare_minutes=21, no_data=SILENCE_IS_FINE, section="stale-backup-vault",
+    )
+    return [alarms.any_of("stale-backup-vault", "Backups are not reaching the vault.", [*causes, staging])]
 
 
 def _reserves(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]:

@@ -52,10 +52,7 @@ def empty_before_deletion(
     CDK's `auto_delete_objects` accepts only DESTROY, and leaves its function's log group behind.
     """
     permissions = {vault.attr_backup_vault_arn: ["backup:ListRecoveryPointsByBackupVault"]}
-    for bucket in (artifacts, backups):
-        cdk.Tags.of(bucket).add(TAG, "true")
-        permissions[bucket.bucket_arn] = ["s3:GetBucketTagging", "s3:ListBucketVersions"]
-        permissions[bucket.arn_for_objects("*")] = ["s3:DeleteObjectVersion"]
+    permissions |= _to_be_emptied(artifacts, backups)
     environment = part.environment_model
     points = f"arn:*:backup:{environment.region}:{environment.account}:recovery-point:*"
     if not environment.protection.retain_data:  # otherwise only a new, empty vault is ever deleted
@@ -71,3 +68,28 @@ def empty_before_deletion(
     for name in ("Artifacts", "Backups"):
         acknowledge(cleanup.role, f"IAM5[Resource::<{part.logical_id(name)}.Arn>/*]", "S3 deletes only empty buckets.")
     acknowledge(cleanup.role, f"IAM5[Resource::{points}]", "Their ARNs name no vault. It can list only its own.")
+
+
+def empty_copies_before_deletion(part: ClusterPart, *buckets: s3.Bucket) -> cdk.CfnResource:
+    """The same for buckets that are deleted even if data is retained."""
+    cleanup = FunctionResource(
+        part,
+        "CopyCleanup",
+        module="bucket_cleanup",
+        properties={"Buckets": [bucket.bucket_name for bucket in buckets]},
+        permissions=_to_be_emptied(*buckets),
+    )
+    for bucket in buckets:
+        objects = f"<{part.logical_id(bucket.node.id)}.Arn>/*"
+        acknowledge(cleanup.role, f"IAM5[Resource::{objects}]", "S3 deletes only empty buckets.")
+    return cleanup.resource
+
+
+def _to_be_emptied(*buckets: s3.Bucket) -> dict[str, list[str]]:
+    """Tags the buckets, and returns the function's permissions."""
+    permissions = {}
+    for bucket in buckets:
+        cdk.Tags.of(bucket).add(TAG, "true")
+        permissions[bucket.bucket_arn] = ["s3:GetBucketTagging", "s3:ListBucketVersions"]
+        permissions[bucket.arn_for_objects("*")] = ["s3:DeleteObjectVersion"]
+    return permissions

@@ -1,27 +1,46 @@
-"""The bucket that nodes write backups to, and the AWS Backup vault that keeps daily copies of it."""
+"""The bucket that nodes write backups to, and the way of each day's newest ones into AWS Backup and back.
+
+    Backups -> StagedBackups -> Vault (-> backup.copy_vault_arn) -> RestoredBackups
+
+AWS Backup stores every version in a bucket and has no filter, so it gets a bucket with one version a day.
+"""
 
 import aws_cdk as cdk
 from aws_cdk import aws_backup as backup
 from aws_cdk import aws_iam as iam
 from aws_cdk import aws_kms as kms
 from aws_cdk import aws_s3 as s3
+from constructs import Construct
 
+from rabbitmq_ec2.constructs.backup_staging import staging_function
 from rabbitmq_ec2.constructs.part import ClusterPart, acknowledge, key_access
 from rabbitmq_ec2.node.backup.archive import DEFINITIONS, MESSAGES
 from rabbitmq_ec2.node.backup.state import CLUSTER_TAG, INTERVAL_TAG, RATE_TAG
+from rabbitmq_ec2.settings.backup import (
+    FILE_SYSTEM_DAYS,
+    RESTORED_DAYS,
+    STAGED_DAYS,
+    STAGING_MINUTE,
+    VAULT_HOUR,
+    vault_prefix,
+)
 from rabbitmq_ec2.settings.efs import Efs
 
 DEFINITIONS_DAYS = 90
 """They are small, and a deleted binding can go unnoticed for weeks."""
 
-FILE_SYSTEM_DAYS = 35
-"""As EFS's automatic backups."""
+START_WINDOW_MINUTES = STAGING_MINUTE + 8 * 60 - 60 * VAULT_HOUR
+"""AWS Backup's default of 8 hours, counted from staging, so that staging adds nothing to the worst-case RPO."""
 
+_READ_ACTIONS = (
+    *("ListBucket", "ListBucketVersions", "GetBucketVersioning", "GetBucketLocation"),
+    *("GetObject", "GetObjectVersion", "GetObjectAcl", "GetObjectVersionAcl", "GetObjectTagging"),
+)
 _RESTORE_ACTIONS = (
     *("GetBucketOwnershipControls", "PutBucketVersioning", "ListMultipartUploadParts", "DeleteObject"),
     *("PutObject", "PutObjectAcl", "PutObjectTagging", "PutObjectVersionAcl"),
 )
-"""What AWSBackupServiceRolePolicyForS3Restore adds for an existing bucket. That policy allows it on every bucket."""
+"""Together, what AWSBackupServiceRolePolicyForS3Restore has for an existing bucket. It allows that on every bucket."""
 
 
 def read_mibps(efs: Efs) -> float:
@@ -31,37 +50,77 @@ def read_mibps(efs: Efs) -> float:
     return 32 if efs.throughput_mode == "elastic" else 4
 
 
-def backup_bucket(part: ClusterPart) -> s3.Bucket:
-    """Only noncurrent versions expire, counted from when they were superseded. So overwriting deletes nothing early."""
-    environment = part.environment_model
-    days, key_arn = environment.backup.retention_days, environment.kms_key_arn
+def _bucket(part: ClusterPart, id: str, removal: cdk.RemovalPolicy, rules: list[s3.LifecycleRule]) -> s3.Bucket:
+    key_arn = part.environment_model.kms_key_arn
     bucket = s3.Bucket(
         part,
-        "Backups",
+        id,
         # Never the file system's generated key, which could be lost with it.
         encryption=s3.BucketEncryption.KMS if key_arn else s3.BucketEncryption.S3_MANAGED,
-        encryption_key=kms.Key.from_key_arn(part, "BackupKey", key_arn) if key_arn else None,
+        encryption_key=kms.Key.from_key_arn(part, f"{id}Key", key_arn) if key_arn else None,
         block_public_access=s3.BlockPublicAccess.BLOCK_ALL,
         enforce_ssl=True,
         minimum_tls_version=1.2,
         versioned=True,
-        lifecycle_rules=[
-            s3.LifecycleRule(
-                prefix=f"{kind}/",
-                noncurrent_version_expiration=cdk.Duration.days(kept),
-                abort_incomplete_multipart_upload_after=cdk.Duration.days(2),
-            )
-            for kind, kept in ((DEFINITIONS, max(days, DEFINITIONS_DAYS)), (MESSAGES, days))
-        ],
-        removal_policy=part.retention,
+        lifecycle_rules=rules,
+        removal_policy=removal,
     )
-    part.pin(bucket, "Backups")
+    part.pin(bucket, id)
+    acknowledge(bucket, "S1", "Nodes cannot read it. To audit operators' reads, use CloudTrail data events.")
+    return bucket
+
+
+def _rule(superseded_days: int, *, prefix: str | None = None, current_days: int | None = None) -> s3.LifecycleRule:
+    return s3.LifecycleRule(
+        prefix=prefix,
+        expiration=cdk.Duration.days(current_days) if current_days else None,
+        noncurrent_version_expiration=cdk.Duration.days(superseded_days),
+        abort_incomplete_multipart_upload_after=cdk.Duration.days(2),
+    )
+
+
+def backup_bucket(part: ClusterPart) -> s3.Bucket:
+    """Only noncurrent versions expire, counted from when they were superseded. So overwriting deletes nothing early."""
+    environment = part.environment_model
+    days = environment.backup.retention_days
+    rules = [_rule(max(days, DEFINITIONS_DAYS), prefix=f"{DEFINITIONS}/"), _rule(days, prefix=f"{MESSAGES}/")]
+    bucket = _bucket(part, "Backups", part.retention, rules)
     tags = cdk.Tags.of(bucket)
     tags.add(CLUSTER_TAG, environment.cluster_name)
     tags.add(INTERVAL_TAG, str(environment.message_backup_minutes))
     tags.add(RATE_TAG, f"{read_mibps(environment.efs):g}")
-    acknowledge(bucket, "S1", "Nodes cannot read it. To audit operators' reads, use CloudTrail data events.")
     part.publish("backup-bucket", bucket.bucket_name, "S3 bucket with backups of definitions and messages")
+    return bucket
+
+
+def staging_bucket(part: ClusterPart) -> s3.Bucket:
+    """It holds only copies, so it is never retained. Without `efs.backups` it empties itself."""
+    rule = _rule(STAGED_DAYS, current_days=None if part.environment_model.efs.backups else STAGED_DAYS)
+    return _bucket(part, "StagedBackups", cdk.RemovalPolicy.DESTROY, [rule])
+
+
+def restore_bucket(part: ClusterPart) -> s3.Bucket:
+    """With a role that restores into it. Every cluster has both: the recovery point may be another deployment's."""
+    environment = part.environment_model
+    bucket = _bucket(part, "RestoredBackups", cdk.RemovalPolicy.DESTROY, [_rule(1, current_days=RESTORED_DAYS)])
+    key_actions = ("kms:Decrypt", "kms:DescribeKey", "kms:GenerateDataKey")
+    statements = [
+        iam.PolicyStatement(
+            actions=[f"s3:{action}" for action in (*_READ_ACTIONS, *_RESTORE_ACTIONS)],
+            resources=[bucket.bucket_arn, bucket.arn_for_objects("*")],
+        ),
+        *key_access(environment.region, "s3", environment.kms_key_arn, *key_actions),
+    ]
+    role = iam.Role(
+        part,
+        "RestoreRole",
+        assumed_by=iam.ServicePrincipal("backup.amazonaws.com"),
+        inline_policies={"Restore": iam.PolicyDocument(statements=statements)},
+    )
+    objects = f"<{part.logical_id('RestoredBackups')}.Arn>/*"
+    acknowledge(role, f"IAM5[Resource::{objects}]", "A restore writes every object.")
+    part.publish("restore-bucket", bucket.bucket_name, "S3 bucket into which `restore` puts a recovery point")
+    part.publish("restore-role-arn", role.role_arn, "Role with which AWS Backup writes to the restore bucket")
     return bucket
 
 
@@ -69,18 +128,23 @@ def backup_vault(part: ClusterPart) -> backup.CfnBackupVault:
     """It exists even without a plan: it is free while empty, and a retained one would block creating it again."""
     # With a part of the stack's UUID, so that a retained vault is not in the way of a new deployment either.
     unique = cdk.Fn.select(0, cdk.Fn.split("-", cdk.Fn.select(2, cdk.Fn.split("/", cdk.Aws.STACK_ID))))
-    name = f"{part.environment_model.cluster_name[-41:]}-{unique}"
+    name = vault_prefix(part.environment_model.cluster_name) + unique
     vault = backup.CfnBackupVault(part, "Vault", backup_vault_name=name)
     vault.apply_removal_policy(part.retention)
     part.publish("backup-vault", vault.ref, "AWS Backup vault with daily copies of the backup bucket")
     return vault
 
 
-def daily_plan(part: ClusterPart, bucket: s3.Bucket, vault: backup.CfnBackupVault, file_system_id: str) -> None:
-    """Copies the bucket. Without message backups also the file system, whose inconsistent copy is better than none."""
+def daily_plan(
+    part: ClusterPart, bucket: s3.Bucket, staging: s3.Bucket, vault: backup.CfnBackupVault, file_system_id: str
+) -> Construct:
+    """Copies the newest backups. Without message backups also the file system: an inconsistent copy beats none.
+
+    Returns what writes to `staging`.
+    """
     environment, plan = part.environment_model, backup.CfnBackupPlan
     copy_to, days = environment.backup.copy_vault_arn, environment.backup.retention_days
-    resources = [bucket.bucket_arn]
+    resources = [staging.bucket_arn]
     statements = [
         iam.PolicyStatement(
             actions=[f"s3:{action}" for action in _RESTORE_ACTIONS],
@@ -115,7 +179,8 @@ def daily_plan(part: ClusterPart, bucket: s3.Bucket, vault: backup.CfnBackupVaul
     rule = plan.BackupRuleResourceTypeProperty(
         rule_name="Daily",
         target_backup_vault=vault.ref,
-        schedule_expression="cron(0 5 ? * * *)",
+        schedule_expression=f"cron(0 {VAULT_HOUR} ? * * *)",
+        start_window_minutes=START_WINDOW_MINUTES,
         lifecycle=lifecycle,
         copy_actions=copy or None,
     )
@@ -125,7 +190,8 @@ def daily_plan(part: ClusterPart, bucket: s3.Bucket, vault: backup.CfnBackupVaul
         "BackupSelection",
         backup_plan_id=plan(part, "BackupPlan", backup_plan=daily).ref,
         backup_selection=backup.CfnBackupSelection.BackupSelectionResourceTypeProperty(
-            selection_name=f"resources-{len(resources)}", iam_role_arn=role.role_arn, resources=resources
+            selection_name=f"staged-{len(resources)}", iam_role_arn=role.role_arn, resources=resources
         ),
     )
     part.publish("backup-role-arn", role.role_arn, "Role with which AWS Backup restores into the backup bucket")
+    return staging_function(part, bucket, staging, vault.ref, resources)

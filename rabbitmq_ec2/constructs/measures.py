@@ -5,6 +5,7 @@ from functools import partial
 import aws_cdk as cdk
 from aws_cdk import aws_cloudwatch as cloudwatch
 
+from rabbitmq_ec2.constructs import backup_staging_function as staging
 from rabbitmq_ec2.constructs.load_balancers import LoadBalancers
 from rabbitmq_ec2.constructs.rotation import function_name
 from rabbitmq_ec2.constructs.storage import Storage
@@ -35,12 +36,11 @@ class Measures:
             TargetGroup=next(iter(access.amqp_targets.values())).target_group_full_name,
         )
         self.failed_vault_jobs = {
-            job: metric(
-                "AWS/Backup", f"NumberOf{job.title()}JobsFailed", "Sum", BackupVaultName=storage.backup_vault.ref
-            )
+            job: metric(staging.NAMESPACE, staging.METRICS[job], "Maximum", Cluster=environment.cluster_name)
             for job, runs in (("backup", environment.efs.backups), ("copy", environment.backup.copy_vault_arn))
             if runs
         }
+        self.staging_errors = function_errors(storage.backup_vault.ref)
         self.rotation_errors = function_errors(function_name(environment))
         self.instances = {
             node.availability_zone: metric(

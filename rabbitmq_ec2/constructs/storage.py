@@ -15,8 +15,8 @@ from aws_cdk import aws_logs as logs
 from aws_cdk import aws_s3 as s3
 from constructs import Construct
 
-from rabbitmq_ec2.constructs.artifacts import empty_before_deletion
-from rabbitmq_ec2.constructs.backups import backup_bucket, backup_vault, daily_plan
+from rabbitmq_ec2.constructs.artifacts import empty_before_deletion, empty_copies_before_deletion
+from rabbitmq_ec2.constructs.backups import backup_bucket, backup_vault, daily_plan, restore_bucket, staging_bucket
 from rabbitmq_ec2.constructs.deployment_checks import throughput_check
 from rabbitmq_ec2.constructs.file_system_policy import file_system_policy
 from rabbitmq_ec2.constructs.part import ClusterPart, acknowledge, camel
@@ -56,8 +56,11 @@ class Storage(ClusterPart):
         self.backup_bucket, self.backup_vault = backup_bucket(self), backup_vault(self)
         self.backup_bucket_arn = self.backup_bucket.bucket_arn
         self.backup_bucket_arn_export = f"<{self.logical_id('Backups')}.Arn>"
+        staging = staging_bucket(self)
+        cleanup = empty_copies_before_deletion(self, staging, restore_bucket(self))
         if environment.efs.backups:
-            daily_plan(self, self.backup_bucket, self.backup_vault, self.file_system_id)
+            writer = daily_plan(self, self.backup_bucket, staging, self.backup_vault, self.file_system_id)
+            writer.node.add_dependency(cleanup)  # so it is deleted first, and cannot refill the bucket
         empty_before_deletion(self, self.artifact_bucket, self.backup_bucket, self.backup_vault)
 
         self.publish("file-system-id", self.file_system_id, "EFS file system with the nodes' data")

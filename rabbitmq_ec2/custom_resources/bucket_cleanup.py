@@ -14,7 +14,8 @@ CloudFormation removes the tag first, and the objects stay."""
 
 def _empty(event: Event) -> None:
     properties = event["ResourceProperties"]
-    _empty_bucket(properties["Bucket"])
+    for bucket in properties.get("Buckets") or [properties["Bucket"]]:
+        _empty_bucket(bucket)
     if "Vault" in properties and _empty_bucket(properties["BackupBucket"]):
         _empty_vault(properties["Vault"])
 

@@ -215,6 +215,14 @@ def alarms(
     console.print(table)
 
 
+@app.command("vault-jobs")
+def vault_jobs(env: Env = "local") -> None:
+    """Run the daily AWS Backup jobs now, with the newest backups."""
+    if problems := ask(paths_of(env), "vault-jobs", timeout=900):
+        raise LabError("; ".join(problems))
+    console.print("the vault has a new recovery point")
+
+
 @app.command("exec", context_settings=COMMAND)
 def exec_(context: typer.Context, env: Env = "local") -> None:
     """Run a command against the emulated AWS: `exec -- aws ec2 describe-instances`."""

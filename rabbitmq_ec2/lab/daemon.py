@@ -61,6 +61,7 @@ class Daemon:
             "status": lambda _: self._status(),
             "mail": lambda _: [asdict(mail) for mail in self._emulator.mails()],
             "alarms": lambda request: self._alarms(request["at_once"]),
+            "vault-jobs": lambda _: self._emulator.run_vault_jobs(),
             "api-faults": lambda request: api_faults.switch(request["seed"]),
             "efs-credits": lambda request: self._emulator.leave_credits(request["gib"] * 1024**3),
             "efs-throughput": lambda request: self._emulator.provision(request["mibps"]),

@@ -6,6 +6,21 @@ from pydantic import Field
 
 from rabbitmq_ec2.settings.fields import Section, Shape
 
+VAULT_HOUR = 5
+"""When the daily AWS Backup job is due, in UTC."""
+
+STAGING_MINUTE = 60 * VAULT_HOUR - 15
+"""The minute of the day from which the newest backups are copied into the staging bucket for that job."""
+
+STAGED_DAYS = 1
+"""How long a superseded copy stays in the staging bucket: the least that S3 allows."""
+
+RESTORED_DAYS = 7
+"""How long a recovery point stays in the restore bucket."""
+
+FILE_SYSTEM_DAYS = 35
+"""The least retention of the file system's recovery points: that of EFS's automatic backups."""
+
 VaultArn = Annotated[
     str,
     Shape(
@@ -14,6 +29,11 @@ VaultArn = Annotated[
         "Copy it from `aws backup list-backup-vaults`: arn:aws:backup:REGION:ACCOUNT:backup-vault:NAME.",
     ),
 ]
+
+
+def vault_prefix(cluster_name: str) -> str:
+    """A cluster's vault has this name, followed by eight hexadecimal digits. Names are limited to 50 characters."""
+    return f"{cluster_name[-41:]}-"
 
 
 class Backup(Section):
@@ -25,7 +45,7 @@ class Backup(Section):
         ge=5,
         le=1440,
         description="Minutes between message backups, 5 to 1440: what a total loss can cost. Each is a full copy of "
-        "the backlog, streams included. The defaults store 168 compressed copies in S3 and about 336 in the vault.",
+        "the backlog, streams included. `rabbitmq-ec2 capacity` shows what they cost.",
     )
     retention_days: int = Field(
         default=7,

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from moto.iam.models import Role
 
 from tests.synth.synthesis import Synthesis
-from tests.unit.lab.emulated_aws import REGION, EmulatedAws, empty_aws
+from tests.unit.lab.emulated_aws import EmulatedAws, empty_aws
 
 
 def deploy(synthesis: Synthesis) -> EmulatedAws:
@@ -29,7 +29,8 @@ def bring_archives(aws: EmulatedAws, synthesis: Synthesis) -> None:
     for function in synthesis.properties("AWS::Lambda::Function"):
         if bucket := function["Code"].get("S3Bucket"):
             if bucket not in {found["Name"] for found in aws.s3.list_buckets()["Buckets"]}:
-                aws.s3.create_bucket(Bucket=bucket, CreateBucketConfiguration={"LocationConstraint": REGION})
+                where = {"LocationConstraint": aws.emulator.region}
+                aws.s3.create_bucket(Bucket=bucket, CreateBucketConfiguration=where)
             key = function["Code"]["S3Key"]
             aws.s3.put_object(Bucket=bucket, Key=key, Body=(synthesis.directory / f"asset.{key}").read_bytes())
 

@@ -1,60 +1,247 @@
-"""The templates' backup bucket and vault, in an AWS without hosts."""
+"""The templates' backup buckets, vault and staging function, in an AWS without hosts."""
 
+import copy
+import json
 from datetime import UTC, datetime, timedelta
+from statistics import mean
 
-import boto3
 import pytest
 from botocore.exceptions import ClientError
+from moto.s3.models import s3_backends
 
-from rabbitmq_ec2.lab.emulator.backup import run_plans
+from rabbitmq_ec2.constructs import backup_staging_function
+from rabbitmq_ec2.lab.emulator import backup, functions
+from rabbitmq_ec2.lab.emulator.cloudwatch import alarms, services
+from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT
 from rabbitmq_ec2.lab.emulator.s3 import expire_versions
 from rabbitmq_ec2.node.backup.upload import upload
 from rabbitmq_ec2.operations.backup.catalog import Catalog
+from rabbitmq_ec2.operations.backup.vault import fetch_recovery_point
+from rabbitmq_ec2.operations.capacity import prices
+from rabbitmq_ec2.operations.capacity.backups import copies
+from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.settings.environment import Environment
 from tests.synth.emulated_cluster import bring_archives
 from tests.synth.synthesis import load, synthesise
+from tests.unit.lab.vaults import deny
 
-STACK, COPY = "rabbitmq-local-storage", "arn:aws:backup:eu-central-1:123456789012:backup-vault:second"
+STACK, HOME, AWAY = "rabbitmq-local-storage", "eu-west-1", "eu-central-1"
+COPY = f"arn:aws:backup:{AWAY}:{ACCOUNT}:backup-vault:second"
+MIDNIGHT = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
 
 
-def test_retention_a_second_region_and_deletion(aws, tmp_path):
-    settings = load("local").model_dump(mode="json", by_alias=True)
-    settings["efs"]["backups"], settings["backup"]["copy_vault_arn"] = True, COPY
-    synthesis = synthesise(Environment.model_validate(settings, strict=False), tmp_path)
-    bring_archives(aws, synthesis)
-    for kind in ("network", "storage"):
-        template = synthesis.templates[kind]
-        aws.deploy(f"rabbitmq-local-{kind}", template["Resources"], Outputs=template["Outputs"])
-    outputs, now = aws.outputs(STACK), datetime.now(UTC)
-    bucket = outputs["BackupBucket"]
-    second = boto3.Session("emulated", "emulated").client(
-        "backup", "eu-central-1", endpoint_url=aws.s3.meta.endpoint_url
-    )
-    second.create_backup_vault(BackupVaultName="second")
-    for day, key in enumerate(["definitions/old"] * 2 + ["messages/old"] * 2 + ["messages/new"], 1):
-        with upload(aws.s3, bucket, f"{key}.zip", {"started": f"2026-01-0{day}T00:00:00Z"}) as file:
+def synthesis_in(region, directory, *, backups):
+    settings = json.loads(load("local").model_dump_json(by_alias=True).replace(HOME, region))
+    settings["efs"]["backups"], settings["backup"]["copy_vault_arn"] = backups, COPY if backups else None
+    return synthesise(Environment.model_validate(settings, strict=False), directory)
+
+
+@pytest.fixture(scope="module")
+def synthesis(tmp_path_factory):
+    return synthesis_in(HOME, tmp_path_factory.mktemp("home"), backups=True)
+
+
+class Cluster:
+    """The network and storage stacks."""
+
+    def __init__(self, aws, synthesis, storage=None):
+        self.aws, self.synthesis = aws, synthesis
+        bring_archives(aws, synthesis)
+        network = synthesis.templates["network"]
+        aws.deploy("rabbitmq-local-network", network["Resources"], Outputs=network["Outputs"])
+        self.deploy(storage)
+
+    def deploy(self, resources=None):
+        template = self.synthesis.templates["storage"]
+        self.outputs = self.aws.deploy(STACK, resources or template["Resources"], Outputs=template["Outputs"])
+        self.bucket, self.vault = self.outputs["BackupBucket"], self.outputs["BackupVault"]
+        staging = self.aws.cloudformation.describe_stack_resource(StackName=STACK, LogicalResourceId="StagedBackups")
+        self.staging = staging["StackResourceDetail"]["PhysicalResourceId"]
+        [stack] = self.aws.cloudformation.describe_stacks(StackName=STACK)["Stacks"]
+        assert stack["StackStatus"] in ("CREATE_COMPLETE", "UPDATE_COMPLETE"), self.aws.events(STACK)[:9]
+
+    def save(self, key, day):
+        with upload(self.aws.s3, self.bucket, f"{key}.zip", {"started": f"2026-01-{day:02}T00:00:00Z"}) as file:
             file.write(b"backup")
 
+    def days_in(self, bucket):
+        return [one.time.day for one in Catalog(self.aws.s3, [bucket]).newest_first()]
+
+    def fetch(self, at=None):
+        endpoint = {"aws_endpoint": f"http://localhost:{self.aws.port}"}
+        deployment = Deployment(self.synthesis.environment.model_copy(update=endpoint))
+        return self.days_in(fetch_recovery_point(deployment, at, None, print))
+
+    def call(self, now):
+        """The function, under its role, as its schedule calls it. Returns why it failed."""
+        return functions.Call(HOME, self.vault)({"time": now.isoformat()})
+
+
+@pytest.fixture
+def cluster(aws, synthesis):
+    aws.in_region(AWAY).backup.create_backup_vault(BackupVaultName="second")
+    return Cluster(aws, synthesis)
+
+
+def as_released(synthesis):
+    """In 0.3 the plan took the nodes' bucket."""
+    resources = copy.deepcopy(synthesis.templates["storage"]["Resources"])
+    resources["BackupSelection"]["Properties"]["BackupSelection"] |= {
+        "SelectionName": "resources-1",
+        "Resources": [{"Fn::GetAtt": ["Backups", "Arn"]}],
+    }
+    return resources
+
+
+def test_retention_a_second_region_and_deletion(aws, cluster, tmp_path):
+    for day, key in enumerate(["definitions/old"] * 2 + ["messages/old"] * 2 + ["messages/new"], 1):
+        cluster.save(key, day)
+
     def kept_after(days):
-        expire_versions(now + timedelta(days=days))
-        return [backup.time.day for backup in Catalog(aws.s3, [bucket]).newest_first()]
+        expire_versions(datetime.now(UTC) + timedelta(days=days))
+        return cluster.days_in(cluster.bucket)
 
-    assert [kept_after(days) for days in (6, 8, 9999)] == [[5, 4, 3, 2, 1], [5, 4, 2, 1], [5, 4, 2]]
-
-    run_plans("eu-west-1", now.replace(hour=5, minute=0))
-    for backup in list(Catalog(aws.s3, [bucket]).newest_first()):
-        aws.s3.delete_object(**backup.location)
-    [point] = second.list_recovery_points_by_backup_vault(BackupVaultName="second")["RecoveryPoints"]
-    second.start_restore_job(
-        RecoveryPointArn=point["RecoveryPointArn"],
-        IamRoleArn=outputs["BackupRoleArn"],
-        Metadata={"DestinationBucketName": bucket, "RestoreACLs": "false"},
-    )
-    assert kept_after(0) == [5, 4, 2]
+    assert aws.emulator.run_vault_jobs() == []
+    assert [kept_after(days) for days in (7, 8, 9999)] == [[5, 4, 3, 2, 1], [5, 4, 2, 1], [5, 4, 2]]
+    assert cluster.fetch() == [5, 4, 2]
 
     with pytest.raises(ClientError, match="contains recovery points"):
-        aws.backup.delete_backup_vault(BackupVaultName=outputs["BackupVault"])
+        aws.backup.delete_backup_vault(BackupVaultName=cluster.vault)
     aws.cloudformation.delete_stack(StackName=STACK)
     aws.settle()
     assert STACK not in [stack.name for stack in aws.emulator.stacks()]
     assert aws.backup.list_backup_vaults()["BackupVaultList"] == []
+    assert [one for one in aws.s3.list_buckets()["Buckets"] if one["Name"].startswith(STACK)] == []
+
+    assert Cluster(aws.in_region(AWAY), synthesis_in(AWAY, tmp_path, backups=False)).fetch() == [5, 4, 2]
+
+
+def test_an_update_keeps_the_earlier_backups_and_recovery_points(aws, synthesis):
+    cluster = Cluster(aws, synthesis, as_released(synthesis))
+    cluster.save("messages/a", 1)
+    backup.run_plans(HOME, yesterday := MIDNIGHT - timedelta(hours=19))
+    cluster.save("messages/a", 2)
+
+    cluster.deploy()
+    assert cluster.call(MIDNIGHT) is None
+    backup.run_plans(HOME, MIDNIGHT + timedelta(hours=5))
+
+    assert (cluster.days_in(cluster.bucket), cluster.fetch(), cluster.fetch(yesterday)) == ([2, 1], [2], [1])
+
+
+@pytest.fixture
+def in_process(aws, monkeypatch):
+    """Calls the deployed function's handler without starting a process."""
+
+    def call(cluster, now):
+        for name, value in functions.Call(HOME, cluster.vault)._variables.items():
+            monkeypatch.setenv(name, value)
+        backup_staging_function.handler({"time": now.isoformat()})
+
+    monkeypatch.setattr("boto3.DEFAULT_SESSION", None)
+    return call
+
+
+def test_staging_copies_once_a_day_in_parts_and_follows_deletions(aws, cluster, in_process, monkeypatch):
+    def staged_at(minutes):
+        in_process(cluster, MIDNIGHT + timedelta(minutes=minutes))
+        return cluster.days_in(cluster.staging)
+
+    cluster.save("messages/old", 1)
+    cluster.save("messages/new", 2)
+    assert staged_at(0) == [2, 1]
+    monkeypatch.setattr(backup_staging_function, "PART_BYTES", 5 * 1024**2)
+    where, large = {"Key": "messages/new.zip"}, bytes(range(256)) * 25_000
+    aws.s3.put_object(Bucket=cluster.bucket, **where, Body=large, Metadata={"started": "2026-01-03T00:00:00Z"})
+    assert [staged_at(minutes) for minutes in (284, 285, 9999)] == [[2, 1], [3, 2, 1], [3, 2, 1]]
+    staged = aws.s3.get_object(Bucket=cluster.staging, **where)
+    assert (staged["Body"].read() == large, staged["ETag"][-3:]) == (True, '-2"')
+
+    aws.s3.delete_object(Bucket=cluster.bucket, Key="messages/old.zip")
+    staged_at(9999)
+    assert [one["Key"] for one in aws.s3.list_objects_v2(Bucket=cluster.staging)["Contents"]] == ["messages/new.zip"]
+
+
+def test_the_lab_stores_what_capacity_predicts_at_a_third_of_the_cost(aws, synthesis, in_process, monkeypatch):
+    s3, clock = s3_backends[ACCOUNT]["aws"], [MIDNIGHT]
+    monkeypatch.setattr("moto.s3.models.utcnow", lambda: clock[0].replace(tzinfo=None))
+
+    def stored(cluster, days):
+        """One byte an hour. Returns the last day's means in the bucket, the staging bucket and the vault."""
+        samples = []
+        for _ in range(24 * days):
+            now = clock[0] = clock[0] + timedelta(hours=1)
+            s3.put_object(cluster.bucket, "messages/a.zip", b"x")
+            if now.hour in (4, 16):
+                clock[0] += timedelta(minutes=45)
+                in_process(cluster, clock[0])
+                clock[0] = now
+            backup.run_plans(HOME, now)
+            expire_versions(now)
+            keys = [s3.buckets[name].keys for name in (cluster.bucket, cluster.staging)]
+            samples.append([*(len(one.getlist("messages/a.zip", [])) for one in keys), vault_bytes(cluster)])
+        return [mean(column) for column in zip(*samples[-24:], strict=True)]
+
+    def vault_bytes(cluster):
+        return backup.stored_bytes(HOME, cluster.vault)
+
+    cluster = Cluster(aws, synthesis, as_released(synthesis))
+    bucket, _, vault = stored(cluster, 16)
+    before = bucket * prices.S3_STORED.usd + vault * prices.VAULT_STORED.usd
+    cluster.deploy()
+    after, model = stored(cluster, 8), copies(synthesis.environment)
+
+    print(f"copies before: {bucket}, {vault}, {before:.2f} USD; after: {after}; model: {model}")
+    assert after == pytest.approx([model.bucket, model.staging, model.vault], rel=0.02)
+    assert sum(after[:2]) * prices.S3_STORED.usd + after[2] * prices.VAULT_STORED.usd < before / 3
+
+
+def test_every_way_to_miss_the_vault_fires_an_alarm_until_a_job_succeeds(aws, cluster, synthesis, in_process):
+    found = {
+        name: {"Type": one["Type"], "Properties": {k: v for k, v in one["Properties"].items() if "Actions" not in k}}
+        for name, one in synthesis.templates["observability"]["Resources"].items()
+        if name.startswith("StaleBackupVault")
+    }
+    aws.deploy("alarms", found)
+    cluster.save("messages/a", 1)
+    second, clock = aws.in_region(AWAY).backup, [MIDNIGHT + timedelta(days=1)]
+
+    def firing():
+        minute = int(clock[0].timestamp()) // 60
+        services.measure(HOME, minute, {})
+        alarms.evaluate(aws.emulator._cloudwatch, minute, at_once=False)
+        return {one.name.partition("stale-backup-")[2] for one in aws.emulator.alarms() if one.state == "ALARM"}
+
+    def next_day(*, runs=True, **outcome):
+        clock[0] += timedelta(days=1)
+        if runs:
+            backup.run_plans(HOME, clock[0], at_once=True, **outcome)
+        in_process(cluster, clock[0])
+        at_once = firing()
+        clock[0] += timedelta(minutes=4)
+        assert firing() == at_once, "it changed between two runs of the function"
+        return at_once
+
+    failed = {"vault", "vault-backup"}
+    assert next_day(runs=False) == set()
+    for state in ("FAILED", "EXPIRED", "ABORTED", "PARTIAL"):
+        assert [next_day(), next_day(end_as=state)] == [set(), failed], state
+    assert [next_day(), next_day(runs=False), next_day(runs=False)] == [set(), set(), {*failed, "vault-copy"}]
+
+    deny(aws, "s3:GetObjectVersion", "*", cluster.staging)
+    assert next_day() == failed, "the job completed without its objects"
+    aws.s3.delete_bucket_policy(Bucket=cluster.staging)
+
+    backup._points(AWAY, "second").clear()
+    second.delete_backup_vault(BackupVaultName="second")
+    assert next_day() == {"vault", "vault-copy"}
+    second.create_backup_vault(BackupVaultName="second")
+    assert next_day() == set()
+
+    cluster.save("messages/a", 2)
+    deny(aws, "s3:GetObjectVersion", "*", cluster.bucket)
+    clock[0] += timedelta(hours=6)
+    for expected in (set(), set(), set(), {"vault", "vault-staging"}):
+        clock[0] += timedelta(minutes=5)
+        assert "403" in cluster.call(clock[0])
+        assert firing() == expected

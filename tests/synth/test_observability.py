@@ -56,14 +56,15 @@ def test_one_cause_tells_once(synthesis: Synthesis) -> None:
     if synthesis.environment.efs.throughput_guard:
         storage.add("efs-throughput-guard")
     rotation = {"rotation-function"} if synthesis.environment.secrets.rotation_days else set()
-    backups = ["age", *["vault-backup"] * synthesis.environment.efs.backups]
+    vault = {"stale-backup-vault": {"stale-backup-vault-backup", "stale-backup-vault-staging"}}
     losses = {"healthy-nodes-below-3", "silent-node", "not-whole", "consul-leader"}
     assert causes(synthesis) == {
         "outage": {"healthy-nodes-below-2", "queues-without-leader"},
         "no-spare-node": {*losses, *zones, "outage"},
         "slow-storage": storage,
         "failed-rotation": {"unfinished-rotation", *rotation},
-        "stale-backup": {f"stale-backup-{name}" for name in backups},
+        "stale-backup": {"stale-backup-age"},
+        **(vault if synthesis.environment.efs.backups else {}),
     }
 
 
@@ -86,7 +87,9 @@ def test_every_alarm_says_what_missing_data_means(synthesis: Synthesis) -> None:
     rules = {name: alarm["TreatMissingData"] for name, alarm in alarms(synthesis).items()}
     gone = {name for name, rule in rules.items() if rule == "breaching"}
     assert gone == {name for name in rules if name.startswith(("healthy-nodes-", "no-instance-", "silent-node"))}
-    assert {rules[name] for name in rules.keys() - gone} == {"notBreaching"}
+    sparse = {name for name in rules if name in ("stale-backup-vault-backup", "stale-backup-vault-copy")}
+    assert all(rules[name] == "ignore" for name in sparse)
+    assert {rules[name] for name in rules.keys() - gone - sparse} == {"notBreaching"}
 
 
 def test_every_alarm_leads_to_a_section_of_the_runbook(synthesis: Synthesis, bursting: Synthesis) -> None:

@@ -38,6 +38,7 @@ from rabbitmq_ec2.node.machine.lifecycle_hooks import LAUNCH, Hook
 from rabbitmq_ec2.node.machine.paths import Paths
 from rabbitmq_ec2.operations import artifacts
 from rabbitmq_ec2.operations.backup.catalog import Catalog
+from rabbitmq_ec2.operations.backup.vault import fetch_recovery_point
 from rabbitmq_ec2.operations.capacity import cloudwatch
 from rabbitmq_ec2.operations.clients import aws as operators_aws
 from rabbitmq_ec2.operations.clients.deployment import Deployment
@@ -58,6 +59,7 @@ from rabbitmq_ec2.settings.environment import Environment
 from tests.synth.emulated_cluster import deploy, granted, spare
 from tests.synth.synthesis import PROJECT, Synthesiser, load
 from tests.unit.lab.emulated_aws import REGION, EmulatedAws
+from tests.unit.lab.vaults import add_point
 
 Refusals = Callable[[Callable[[Any], object], Any], set[str]]
 
@@ -289,6 +291,12 @@ def request_and_abandon(deployment):
     Hook(deployment.aws, LAUNCH, node.name, "i-1", Clock()).complete()
 
 
+def restore_from_vault(deployment):
+    """Two recovery points, so that the second has to empty the bucket."""
+    for year in (2001, 2002):
+        fetch_recovery_point(deployment, datetime(year, 6, 1, tzinfo=UTC), None, lambda _: None)
+
+
 def compare_and_explain(deployment):
     [group, *_] = deployment.aws.autoscaling.describe_auto_scaling_groups()["AutoScalingGroups"]
     template = Template.of(group)
@@ -314,6 +322,7 @@ COMMANDS: Mapping[str, Callable[[Deployment], object]] = {
     "`file-system`": lambda deployment: differences(adopted(deployment), deployment.aws.efs),
     "`backup create`": lambda deployment: NodeTable(deployment).put(REQUEST, {}),
     "`backup list`, `restore`": lambda it: Catalog(it.aws.s3, [it.parameter("backup-bucket")]).first_seen(),
+    "`restore --from-vault`": restore_from_vault,
     "`lock break`": lambda deployment: break_lock(deployment, HeldLock(Lock("node", "i-1", ""), 0, "")),
     "`artifacts mirror`": mirror_another,
 }
@@ -343,7 +352,12 @@ def operator(aws: EmulatedAws, rows: list[Row], synthesised: Synthesiser) -> Cal
     known = Deployment(environment)
     bucket, here = f"arn:aws:s3:::{known.parameter('artifact-bucket')}", f"{REGION}:{ACCOUNT}"
     aws.s3.put_object(Bucket=known.parameter("backup-bucket"), Key="messages/x.zip")
+    for year in (2001, 2002):
+        add_point(aws, datetime(year, 1, 1, tzinfo=UTC), ["messages/x.zip"], known.parameter("backup-vault"))
     resources = {
+        "the Region's vaults and recovery points": f"arn:aws:backup:{here}:*",
+        "the role in `restore-role-arn`": known.parameter("restore-role-arn"),
+        "the bucket in `restore-bucket`": f"arn:aws:s3:::{known.parameter('restore-bucket')}*",
         "the backup buckets": f"arn:aws:s3:::{known.parameter('backup-bucket')}*",
         "`*`": "*",
         "`parameter/rabbitmq/<cluster>/*`": f"arn:aws:ssm:{here}:parameter/rabbitmq/{environment.cluster_name}/*",

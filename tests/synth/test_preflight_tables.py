@@ -20,8 +20,9 @@ def _name_of(kind: str) -> str:
 def test_preflight_looks_for_every_name_that_a_leftover_could_take(synthesis: Synthesis) -> None:
     named = {
         resource["Type"]
-        for _, _, resource in synthesis.all_resources()
-        if resource.get("Properties", {}).keys() & {"Name", _name_of(resource["Type"])}
+        for _, name, resource in synthesis.all_resources()
+        if not name.startswith("BackupStagingFunction")  # it has the vault's name
+        and resource.get("Properties", {}).keys() & {"Name", _name_of(resource["Type"])}
     }
     rotates = synthesis.environment.secrets.rotation_days is not None
     assert named - ELSEWHERE == NAMED.keys() - (set() if rotates else {"AWS::Lambda::Function"})

@@ -19,12 +19,13 @@ NEVER_REPLACED = {
 }
 """Logical ids of what holds data, in eu-west-1. Changing one here destroys data at the next deployment."""
 
-FUNCTION_LOGS = ("BucketCleanupLog", "ThroughputCheckLog")
+FUNCTION_LOGS = ("BucketCleanupLog", "ThroughputCheckLog", "CopyCleanupLog", "BackupStagingLog")
+DISPOSABLE = (*FUNCTION_LOGS, "StagedBackups", "RestoredBackups")
 
 
 def moved(template: Template, pinned: Mapping[str, set[str]]) -> list[str]:
     """What CloudFormation would create anew, leaving or deleting the one that holds the data."""
-    resources = {name: one for name, one in template["Resources"].items() if not name.startswith(FUNCTION_LOGS)}
+    resources = {name: one for name, one in template["Resources"].items() if not name.startswith(DISPOSABLE)}
     return [
         f"{resource_type}: {sorted(found)} instead of {sorted(wanted)}"
         for resource_type, wanted in pinned.items()
@@ -54,7 +55,7 @@ def test_data_is_retained_exactly_where_the_environment_says_so(synthesis: Synth
         deletion = "Retain" if resource_type == "AWS::DynamoDB::Table" else "RetainExceptOnCreate"
         expected = (deletion, "Retain") if retains else ("Delete", "Delete")
         for name, resource in synthesis.resources(resource_type, "storage").items():
-            if not name.startswith(FUNCTION_LOGS):
+            if not name.startswith(DISPOSABLE):
                 assert (resource["DeletionPolicy"], resource["UpdateReplacePolicy"]) == expected, resource_type
     table = synthesis.only("AWS::DynamoDB::Table")["Properties"]
     assert table["DeletionProtectionEnabled"] is retains

@@ -1,13 +1,12 @@
-"""AWS Backup for S3 buckets: vaults, daily plans, copies, expiry and restores. Jobs finish at once, under their role.
+"""AWS Backup for S3 buckets: vaults, daily plans, backup and copy jobs, expiry. Jobs finish at once, under their role.
 
-A recovery point holds each object's latest version, which is what AWS restores by default. File systems are not copied.
+A recovery point holds every version of every object. File systems are not copied, and get no jobs.
 https://docs.aws.amazon.com/aws-backup/latest/devguide/s3-backups.html
 """
 
 import json
-import logging
 import uuid
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, Self
 from urllib.parse import unquote
@@ -17,7 +16,7 @@ from moto.backup.exceptions import ResourceNotFoundException
 from moto.backup.models import BackupBackend, backup_backends
 from moto.backup.responses import BackupResponse
 from moto.core.common_models import CloudFormationModel
-from moto.s3.models import FakeKey, s3_backends
+from moto.s3.models import FakeBucket, FakeKey, s3_backends
 
 from rabbitmq_ec2.lab.emulator.cloudformation.resources import Resource
 from rabbitmq_ec2.lab.emulator.iam import actions
@@ -26,29 +25,50 @@ from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT, identify, instance_cr
 from rabbitmq_ec2.lab.emulator.overrides import adds, before
 from rabbitmq_ec2.lab.emulator.refusals import Refused
 
-log = logging.getLogger("lab.emulator")
-
-for _path in ("restore-jobs", "backup-vaults/(?P<name>[^/]+)/recovery-points/(?P<arn>.*)"):
+for _path in ("backup-jobs/?", "copy-jobs/?", "backup-vaults/(?P<name>[^/]+)/recovery-points/(?P<arn>.*)"):
     urls.url_paths[f"{{0}}/{_path}$"] = BackupResponse.dispatch
+
+
+_FILTERS = {
+    "resourceArn": "ResourceArn",
+    "backupVaultName": "BackupVaultName",
+    "destinationVaultArn": "DestinationBackupVaultArn",
+}
+"""The query parameters of job listings, and the fields that they select by."""
+
+
+@dataclass(frozen=True)
+class Version:
+    """One version of an object."""
+
+    id: str
+    key: str
+    content: bytes
+    metadata: dict[str, str]
+    is_latest: bool
 
 
 @dataclass(frozen=True)
 class RecoveryPoint:
-    """Content and metadata by key."""
+    """A bucket at one time."""
 
-    objects: dict[str, tuple[bytes, dict[str, str]]]
+    versions: list[Version]
     created: datetime
     expires: datetime
+    region: str = ""
+    """Where it was taken. A copy keeps it."""
+    described: dict[str, Any] = field(default_factory=dict)
+    """Further fields of its listing."""
 
 
 def _points(region: str, vault: str) -> dict[str, RecoveryPoint]:
     backend = backup_backends[ACCOUNT][region]
     backend.describe_backup_vault(vault)
-    found: dict[str, RecoveryPoint] = _store(region, "points").setdefault(vault, {})
+    found: dict[str, RecoveryPoint] = store(region, "points").setdefault(vault, {})
     return found
 
 
-def _store(region: str, name: str) -> dict[str, Any]:
+def store(region: str, name: str) -> dict[str, Any]:
     """Kept on moto's backend, to be reset with it."""
     found: dict[str, Any] = vars(backup_backends[ACCOUNT][region]).setdefault(f"lab_{name}", {})
     return found
@@ -74,10 +94,10 @@ class Plan(Resource, CloudFormationModel):
     TYPE = "AWS::Backup::BackupPlan"
 
     def update(self, properties: dict[str, Any]) -> None:
-        _store(self.region, self.TYPE)[self.physical_resource_id] = properties
+        store(self.region, self.TYPE)[self.physical_resource_id] = properties
 
     def remove(self) -> None:
-        del _store(self.region, self.TYPE)[self.physical_resource_id]
+        del store(self.region, self.TYPE)[self.physical_resource_id]
 
 
 class Selection(Plan, CloudFormationModel):
@@ -86,39 +106,111 @@ class Selection(Plan, CloudFormationModel):
     TYPE = "AWS::Backup::BackupSelection"
 
 
-def run_plans(region: str, now: datetime) -> None:
-    """Run the daily rules of this minute, and delete expired recovery points."""
-    for selection in _store(region, Selection.TYPE).values():
-        for rule in _store(region, Plan.TYPE)[selection["BackupPlanId"]]["BackupPlan"]["BackupPlanRule"]:
-            if rule["ScheduleExpression"] == f"cron({now.minute} {now.hour} ? * * *)":
-                try:
-                    _run(region, rule, selection["BackupSelection"], now)
-                except (Refused, ResourceNotFoundException) as error:
-                    log.warning("AWS Backup job failed: %s", error)
-    for points in _store(region, "points").values():
+def recovery_points(region: str) -> dict[str, RecoveryPoint]:
+    """Of all vaults, by ARN."""
+    return {arn: point for points in store(region, "points").values() for arn, point in points.items()}
+
+
+def stored_bytes(region: str, vault: str) -> int:
+    """What a vault is billed for. Recovery points are incremental, so each version counts once."""
+    return sum(
+        {one.id: len(one.content) for point in _points(region, vault).values() for one in point.versions}.values()
+    )
+
+
+def run_plans(region: str, now: datetime, *, at_once: bool = False, end_as: str = "") -> list[dict[str, Any]]:
+    """Run the daily rules of this minute, or all `at_once`, and delete expired recovery points. Returns the jobs.
+
+    `end_as`: a state, such as EXPIRED or ABORTED, in which the backup jobs end without a recovery point.
+    """
+    jobs: list[dict[str, Any]] = []
+    for selection in store(region, Selection.TYPE).values():
+        plan, chosen = store(region, Plan.TYPE)[selection["BackupPlanId"]]["BackupPlan"], selection["BackupSelection"]
+        for rule in plan["BackupPlanRule"]:
+            if at_once or rule["ScheduleExpression"] == f"cron({now.minute} {now.hour} ? * * *)":
+                for arn in chosen["Resources"]:
+                    if arn.startswith("arn:aws:s3:"):
+                        run = _Run(region, chosen["IamRoleArn"], arn, now, jobs)
+                        run.back_up(plan["BackupPlanName"], rule, end_as)
+    for points in store(region, "points").values():
         for arn in [arn for arn, point in points.items() if point.expires <= now]:
             del points[arn]
+    return jobs
 
 
-def _run(region: str, rule: dict[str, Any], selection: dict[str, Any], now: datetime) -> None:
-    role = selection["IamRoleArn"]
-    for bucket in s3_backends[ACCOUNT]["aws"].buckets.values():
-        if bucket.arn not in selection["Resources"] or not bucket.is_versioned:
-            continue
-        _require(region, role, "s3:GetObjectVersion", f"{bucket.arn}/*")
-        latest = (bucket.keys[name] for name in bucket.keys)
-        objects = {key.name: (key.value, dict(key.metadata)) for key in latest if isinstance(key, FakeKey)}
-        own = f"arn:aws:backup:{region}:{ACCOUNT}:backup-vault:{rule['TargetBackupVault']}"
-        for copy in [{**rule, "DestinationBackupVaultArn": own}, *rule.get("CopyActions", [])]:
-            _require(region, role, "backup:CopyIntoBackupVault", copy["DestinationBackupVaultArn"])
-            *_, where, _, _, vault = copy["DestinationBackupVaultArn"].split(":")
-            point = RecoveryPoint(objects, now, now + timedelta(days=int(copy["Lifecycle"]["DeleteAfterDays"])))
-            _points(where, vault)[f"arn:aws:backup:{where}:{ACCOUNT}:recovery-point:{uuid.uuid4()}"] = point
+@dataclass(frozen=True)
+class _Run:
+    """The jobs that one rule starts for one bucket."""
+
+    region: str
+    role: str
+    resource: str
+    now: datetime
+    jobs: list[dict[str, Any]]
+
+    def back_up(self, plan: str, rule: dict[str, Any], end_as: str) -> None:
+        vault = rule["TargetBackupVault"]
+        job = self._job("Backup", BackupVaultName=vault)
+        bucket = s3_backends[ACCOUNT]["aws"].buckets.get(self.resource.rpartition(":")[2])
+        if end_as:
+            job["State"] = end_as
+            return
+        if not (bucket and bucket.is_versioned and is_allowed(self.region, self.role, "s3:ListBucket", bucket)):
+            job |= {"State": "FAILED", "StatusMessage": "The bucket is missing, unversioned or cannot be listed."}
+            return
+        found = [(key, key is bucket.keys[name]) for name in bucket.keys for key in bucket.keys.getlist(name)]
+        known = {one.id: one.content for point in _points(self.region, vault).values() for one in point.versions}
+        versions = []
+        for key, is_latest in (pair for pair in found if isinstance(pair[0], FakeKey)):
+            if is_allowed(self.region, self.role, "s3:GetObjectVersion", bucket, key.name):
+                content = known.get(key.version_id) or key.value
+                versions.append(Version(key.version_id, key.name, content, dict(key.metadata), is_latest))
+            else:  # https://docs.aws.amazon.com/aws-backup/latest/devguide/encryption.html
+                job["StatusMessage"] = "One or more objects could not be backed up."
+        described = {"ResourceArn": self.resource, "CreatedBy": {"BackupPlanName": plan}}
+        point = RecoveryPoint(versions, self.now, self.now, self.region, described)
+        self._keep(point, self.region, vault, rule)
+        for copy in rule.get("CopyActions", []):
+            self._copy(point, copy)
+
+    def _copy(self, point: RecoveryPoint, action: dict[str, Any]) -> None:
+        destination = action["DestinationBackupVaultArn"]
+        job = self._job("Copy", DestinationBackupVaultArn=destination)
+        *_, region, _, _, vault = destination.split(":")
+        try:
+            require(self.region, self.role, "backup:CopyIntoBackupVault", actions.Resource(destination))
+            self._keep(point, region, vault, action)
+        except (Refused, ResourceNotFoundException) as error:
+            job |= {"State": "FAILED", "StatusMessage": error.message}
+
+    def _keep(self, point: RecoveryPoint, region: str, vault: str, rule: dict[str, Any]) -> None:
+        expires = self.now + timedelta(days=int(rule["Lifecycle"]["DeleteAfterDays"]))
+        arn = f"arn:aws:backup:{region}:{ACCOUNT}:recovery-point:{uuid.uuid4()}"
+        _points(region, vault)[arn] = replace(point, expires=expires)
+
+    def _job(self, kind: str, **fields: str) -> dict[str, Any]:
+        identifier = str(uuid.uuid4())
+        job = {f"{kind}JobId": identifier, "ResourceArn": self.resource, "CreationDate": self.now.timestamp(), **fields}
+        job["State"] = "COMPLETED"
+        store(self.region, f"{kind}Jobs")[identifier] = job
+        self.jobs.append(job)
+        return job
 
 
-def _require(region: str, role: str, action: str, arn: str) -> None:
+def require(region: str, role: str, action: str, resource: actions.Resource) -> None:
+    """Raises Refused unless a job's role may do this."""
     session = instance_credentials(region, role, "AWSBackup")
-    check(identify(session.access_key_id, session.token), action, actions.Resource(arn))
+    check(identify(session.access_key_id, session.token), action, resource)
+
+
+def is_allowed(region: str, role: str, action: str, bucket: FakeBucket, key: str = "") -> bool:
+    """Whether a job's role may do this to a bucket, or to one of its objects."""
+    policy = bucket.policy.decode() if bucket.policy else None
+    try:
+        require(region, role, action, actions.Resource(f"{bucket.arn}/{key}" if key else bucket.arn, policy))
+    except Refused:
+        return False
+    return True
 
 
 @before(BackupBackend, "delete_backup_vault")
@@ -129,9 +221,13 @@ def _refuse_unless_empty(self: BackupBackend, backup_vault_name: str) -> None:
 
 @adds(BackupResponse, "list_recovery_points_by_backup_vault")
 def _list(self: BackupResponse) -> str:
-    points = _points(self.region, self.path.split("/")[2]).items()
-    listed = [{"RecoveryPointArn": arn, "CreationDate": point.created.timestamp()} for arn, point in points]
-    return json.dumps({"RecoveryPoints": [{**one, "ResourceType": "S3", "Status": "COMPLETED"} for one in listed]})
+    vault = self.path.split("/")[2]
+    common = {"BackupVaultName": vault, "ResourceType": "S3", "Status": "COMPLETED"}
+    listed = [
+        {"RecoveryPointArn": arn, "CreationDate": point.created.timestamp(), **common, **point.described}
+        for arn, point in _points(self.region, vault).items()
+    ]
+    return json.dumps({"RecoveryPoints": listed})
 
 
 @adds(BackupResponse, "delete_recovery_point")
@@ -141,16 +237,9 @@ def _delete(self: BackupResponse) -> str:
     return "{}"
 
 
-@adds(BackupResponse, "start_restore_job")
-def _restore(self: BackupResponse) -> str:
-    """Objects that the bucket has already are skipped. The others get a new version ID and time."""
-    request, s3 = json.loads(self.body), s3_backends[ACCOUNT]["aws"]
-    known = {arn: point for points in _store(self.region, "points").values() for arn, point in points.items()}
-    if request["RecoveryPointArn"] not in known:
-        raise ResourceNotFoundException(request["RecoveryPointArn"])
-    bucket = s3.get_bucket(request["Metadata"]["DestinationBucketName"])
-    _require(self.region, request["IamRoleArn"], "s3:PutObject", f"{bucket.arn}/*")
-    for name, (content, metadata) in known[request["RecoveryPointArn"]].objects.items():
-        if name not in bucket.keys:
-            s3.put_object(bucket.name, name, content).set_metadata(metadata)
-    return json.dumps({"RestoreJobId": str(uuid.uuid4())})
+@adds(BackupResponse, "list_backup_jobs")
+@adds(BackupResponse, "list_copy_jobs")
+def _list_jobs(self: BackupResponse) -> str:
+    kind = "CopyJobs" if self.path.startswith("/copy") else "BackupJobs"
+    wanted = {field: self.querystring[name][0] for name, field in _FILTERS.items() if name in self.querystring}
+    return json.dumps({kind: [job for job in store(self.region, kind).values() if wanted.items() <= job.items()]})

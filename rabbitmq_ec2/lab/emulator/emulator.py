@@ -225,6 +225,18 @@ class Emulator:
             backup.run_plans(self.region, now := datetime.fromtimestamp(60 * minute, UTC))
             s3.expire_versions(now)
 
+    def run_vault_jobs(self) -> list[str]:
+        """Do now what happens each morning: staging, backup jobs and copy jobs. Returns what went wrong."""
+        with self._lock:
+            vaults = backup.store(self.region, backup.Plan.TYPE).values()
+            calls = [functions.Call(self.region, plan["BackupPlan"]["BackupPlanName"]) for plan in vaults]
+        if not calls:
+            return ["there is no backup plan: deploy with efs.backups: true"]
+        failures = [failure for call in calls if (failure := call({}))]  # a function has the name of its plan
+        with self._lock:
+            jobs = backup.run_plans(self.region, datetime.now(UTC), at_once=True)
+        return failures + [job["StatusMessage"] for job in jobs if "StatusMessage" in job]
+
     def permitted_throughput(self) -> dict[str, float]:
         """Bytes a second that each file system of EFS may move now, by id."""
         with self._lock:

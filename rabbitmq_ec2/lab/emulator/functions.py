@@ -12,6 +12,7 @@ import threading
 import time
 import zipfile
 from collections import Counter, deque
+from datetime import UTC, datetime
 from io import BytesIO
 from typing import Any
 
@@ -166,10 +167,10 @@ def call_what_is_due(region: str, minute: int) -> None:
             raise ValueError(f"{rule.name}: lab/emulator/functions.py does not know {rule.scheduled_expression}")
         if minute % int(every[1]) == 0:
             for target in rule.targets:
-                _call_for(rule.arn, region, target["Arn"])
+                _call_for(rule.arn, region, target["Arn"], datetime.fromtimestamp(60 * minute, UTC))
 
 
-def _call_for(rule: str, region: str, arn: str) -> None:
+def _call_for(rule: str, region: str, arn: str, due: datetime) -> None:
     function = get_backend(ACCOUNT, region).get_function(arn)
     statements = [{k: v for k, v in s.items() if k != "FunctionName"} for s in function.policy.statements]  # moto's own
     policy = json.dumps({"Statement": statements})
@@ -182,7 +183,7 @@ def _call_for(rule: str, region: str, arn: str) -> None:
     call = Call(region, arn)
 
     def report() -> None:
-        if failure := call({}):
+        if failure := call({"time": f"{due:%Y-%m-%dT%H:%M:%SZ}"}):
             log.error("%s: %s", call.name, failure)
 
     threading.Thread(target=report, daemon=True).start()

@@ -27,6 +27,7 @@ class Refusal:
 EXPORTS = "https://repost.aws/articles/ARrtwG71pqTYi3bGme27_3bg"
 TEMPLATES = "https://docs.aws.amazon.com/AWSCloudFormation/latest/UserGuide/cloudformation-limits.html"
 UPDATE_FILE_SYSTEM = "https://docs.aws.amazon.com/efs/latest/ug/API_UpdateFileSystem.html"
+RESTORING_S3 = "https://docs.aws.amazon.com/aws-backup/latest/devguide/restoring-s3.html"
 TAGS = "https://docs.aws.amazon.com/AWSEC2/latest/UserGuide/Using_Tags.html"
 
 REFUSALS = {
@@ -300,6 +301,25 @@ REFUSALS = {
         "InvalidRequestException",
         "Backup vault cannot be deleted because it contains recovery points.",
         "https://github.com/aws/aws-cdk/issues/33711",
+    ),
+    # The guide gives these three rules, but not AWS's wording.
+    "restore-original-encryption": Refusal(
+        "restore an S3 recovery point that was copied from another Region with its original encryption, the default",
+        "InvalidParameterValueException",
+        "A recovery point from another Region cannot keep its original encryption. Use SSE-S3 or SSE-KMS.",
+        RESTORING_S3,
+    ),
+    "restore-acls": Refusal(
+        "restore ACLs into a bucket that has them disabled",
+        "InvalidParameterValueException",
+        "The destination bucket has ACLs disabled. Set RestoreACLs to false.",
+        RESTORING_S3,
+    ),
+    "restore-destination": Refusal(
+        "restore into a bucket without versioning, or into another Region",
+        "InvalidParameterValueException",
+        "The destination must be a versioned bucket in the recovery point's Region.",
+        RESTORING_S3,
     ),
     "zone-conflict": Refusal(
         "create a private hosted zone in a VPC which has one of that name",

@@ -1,11 +1,11 @@
 """S3 buckets in templates, whose versioning, lifecycle rules and tag removals moto ignores; and ranged reads."""
 
 import mmap
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Any
 
-from moto.s3.models import FakeBucket, s3_backends
+from moto.s3.models import FakeBucket, FakeKey, s3_backends
 from moto.s3.responses import S3Response
 
 from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT
@@ -22,18 +22,27 @@ def update_bucket(bucket: FakeBucket, properties: dict[str, Any]) -> None:
 
 
 def expire_versions(now: datetime) -> None:
-    """A noncurrent version's days count from when its successor was written.
+    """Days count from when a current version was written, or a noncurrent one's successor, to the next midnight UTC.
 
     https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html
     """
+
+    def is_due(since: datetime, days: Any) -> bool:
+        return bool(days) and now.date() > since.date() + timedelta(days=int(days))
+
     s3 = s3_backends[ACCOUNT]["aws"]
     for bucket in s3.buckets.values():
         for rule in vars(bucket).get("lab_rules", []):
-            days = rule.get("NoncurrentVersionExpiration", {}).get("NoncurrentDays")
-            for name in [name for name in bucket.keys if days and name.startswith(rule.get("Prefix", ""))]:
-                for version, successor in pairwise(list(bucket.keys.getlist(name))):
-                    if now - successor.last_modified.replace(tzinfo=UTC) > timedelta(days=int(days)):
+            for name in [name for name in bucket.keys if name.startswith(rule.get("Prefix", ""))]:
+                versions = list(bucket.keys.getlist(name))
+                for version, successor in pairwise(versions):
+                    if is_due(
+                        successor.last_modified, rule.get("NoncurrentVersionExpiration", {}).get("NoncurrentDays")
+                    ):
                         s3.delete_object(bucket.name, name, version.version_id)
+                current = versions[-1]
+                if isinstance(current, FakeKey) and is_due(current.last_modified, rule.get("ExpirationInDays")):
+                    s3.delete_object(bucket.name, name)
 
 
 @around(S3Response, "get_object")

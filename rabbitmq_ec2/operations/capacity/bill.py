@@ -4,17 +4,19 @@ from dataclasses import dataclass
 
 from rabbitmq_ec2.constructs.vpc_endpoints import INTERFACE_ENDPOINTS
 from rabbitmq_ec2.operations.capacity import prices
+from rabbitmq_ec2.operations.capacity.backups import copies
 from rabbitmq_ec2.operations.capacity.efs import BASELINE_MIBPS, elastic_mibps
 from rabbitmq_ec2.operations.capacity.figures import Load
 from rabbitmq_ec2.operations.capacity.instances import Machine
 from rabbitmq_ec2.operations.capacity.prices import HOURS, Price
+from rabbitmq_ec2.settings.backup import FILE_SYSTEM_DAYS
 from rabbitmq_ec2.settings.environment import ZONES, Environment
 
 WAYS = ("bursting", "provisioned", "elastic", "Amazon MQ")
 
 LEFT_OUT = (
-    "load balancer and cross-zone client traffic, backups, logs, monitoring (docs/monitoring.md), labor. Amazon MQ's "
-    "replication traffic is assumed to be free"
+    "load balancer and cross-zone client traffic, S3 requests, logs, monitoring (docs/monitoring.md), labor. Amazon "
+    "MQ's replication traffic is assumed to be free"
 )
 
 _SECONDS = HOURS * 3600
@@ -54,9 +56,27 @@ def bill(environment: Environment, load: Load, machine: Machine, mibps: int) -> 
         _item("stored on EFS", prices.EFS_STORED, load.stored_gib, *ours),
         _item(f"EFS throughput, {mibps} MiB/s", prices.EFS_PROVISIONED, charged, "provisioned"),
         _item("EFS throughput by use", prices.EFS_ELASTIC, elastic_mibps(load) * _SECONDS / 1024, "elastic"),
+        *backup_items(environment, load.backup_gib, load.stored_gib),
         _item(f"3 brokers, {machine.vcpus} vCPU each", prices.mq_cluster(machine.vcpus), HOURS, "Amazon MQ"),
         _item("stored by the brokers", prices.MQ_STORED, load.stored_gib, "Amazon MQ"),
     ]
+
+
+def backup_items(environment: Environment, backup_gib: float, stored_gib: float) -> list[Item]:
+    """What backups cost. Without message backups the vault holds the file system, assumed to change entirely daily."""
+    ours, held, gib = WAYS[:3], copies(environment), backup_gib
+    items, in_vault = [], held.vault
+    if in_s3 := held.bucket + held.staging:
+        items.append(_item(f"backups in S3, {in_s3:,.0f} copies", prices.S3_STORED, in_s3 * gib, *ours))
+    else:
+        in_vault, gib = max(environment.backup.retention_days, FILE_SYSTEM_DAYS), stored_gib
+    if environment.efs.backups:
+        items.append(_item(f"backups in the vault, {in_vault:,.0f} copies", prices.VAULT_STORED, in_vault * gib, *ours))
+    if second := environment.backup.copy_vault_arn:
+        items.append(_item("backups in the second vault", prices.VAULT_STORED, in_vault * gib, *ours))
+        if second.split(":")[3] != environment.region:
+            items.append(_item("copies to its Region", prices.BETWEEN_REGIONS, HOURS / 24 * gib, *ours))
+    return items
 
 
 def totals(items: list[Item]) -> dict[str, float]:

@@ -42,6 +42,9 @@ def capacity(
     ] = 60,
     as_json: Json = False,
     batch_size: Annotated[int | None, typer.Option(help="Messages that are published together. Default: 1.")] = None,
+    backup_gib: Annotated[
+        float | None, sized("gib", help="GiB of one compressed message backup. Default: a third of what is stored.")
+    ] = None,
 ) -> None:
     """Estimate the capacity and cost of a load. Exit code 1: the environment is undersized.
 

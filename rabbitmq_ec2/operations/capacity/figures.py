@@ -9,6 +9,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from rabbitmq_ec2.operations.capacity.writes import EFS_COPIES, EFS_HEADERS, SYNC_BYTES, metered_bytes, syncs_per_second
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.settings.environment import ZONES
 from rabbitmq_ec2.settings.text_file import read_text
 
 KIB, MIB, GIB = 1024, 1024**2, 1024**3
@@ -45,6 +46,8 @@ class Figures(BaseModel):
     """Metered bytes for each byte of payload."""
     stored_gib: Amount | None = None
     """On the file system, of all nodes together."""
+    backup_gib: Amount | None = None
+    """Of one compressed message backup."""
     credits_gib: Amount | None = None
     """Burst credits that are left."""
     peak_cores: Amount | None = None
@@ -77,6 +80,7 @@ class Load:
     peak_cores: float
     memory_gib: float
     peak_syncs: float = 0
+    backup_gib: float = 0
 
     @property
     def payload_mibps(self) -> float:
@@ -177,6 +181,9 @@ def complete(known: Figures) -> tuple[Load, list[Assumption]]:
         assumed.append(Assumption("peak load equals average load", "default (--peak-messages)"))
     growth = max(1.0, _ratio(peak, messages) or _ratio(peak_efs, efs) or 1.0)
     peak = messages * growth if peak is None else max(peak, messages)
+    stored = either(
+        known.stored_gib, 1.0, "1 GiB is stored", "a broker whose consumers keep up stores little (--stored-gib)"
+    )
     return (
         Load(
             messages=messages,
@@ -186,11 +193,12 @@ def complete(known: Figures) -> tuple[Load, list[Assumption]]:
             peak_efs_mibps=efs * growth if peak_efs is None else max(peak_efs, efs),
             syncs=syncs,
             peak_syncs=peak_syncs,
-            stored_gib=either(
-                known.stored_gib,
-                1.0,
-                "1 GiB is stored",
-                "a broker whose consumers keep up stores little (--stored-gib)",
+            stored_gib=stored,
+            backup_gib=either(
+                known.backup_gib,
+                stored / ZONES,
+                f"a message backup has {stored / ZONES:,.2f} GiB",
+                "one replica of what is stored, uncompressed. `backup list` shows the size (--backup-gib)",
             ),
             credits_gib=either(
                 known.credits_gib,

@@ -46,6 +46,15 @@ NAT_GATEWAY = Price(0.048, "hour", _LIST)
 BETWEEN_ZONES = Price(
     0.01, "GB, for each of both sides", "AWS price list, usage type EU-DataTransfer-Regional-Bytes, read in 2026"
 )
+S3_STORED = Price(0.023, "GB-month, S3 Standard", "https://aws.amazon.com/s3/pricing/", confirmed=False)
+_BACKUP = "us-east-1's: https://cloudburn.io/blog/aws-backup-pricing; https://aws.amazon.com/backup/pricing/"
+VAULT_STORED = Price(0.05, "GB-month, warm storage of S3 or EFS", _BACKUP, confirmed=False)
+BETWEEN_REGIONS = Price(
+    0.02,
+    "GB",
+    "us-east-1's: https://www.factualminds.com/blog/aws-backup-pricing-vaults-cross-region-restores/",
+    confirmed=False,
+)
 MQ_STORED = Price(
     0.10,
     "GB-month",

@@ -60,6 +60,7 @@ class Aws:
     secrets: cached_property["SecretsManagerClient"] = lazy_client("secretsmanager")
     cloudwatch: cached_property["CloudWatchClient"] = lazy_client("cloudwatch")
     parameters: cached_property["SSMClient"] = lazy_client("ssm")
+    backup = lazy_client("backup")
     certificates = lazy_client("acm")
     identity = lazy_client("sts")
     keys = lazy_client("kms")

@@ -34,7 +34,11 @@ class EmulatedAws:
 
     def __getattr__(self, service: str) -> Any:
         """A boto3 client, by the service's name."""
-        return _client(service, self.port)
+        return _client(service, self.port, self.emulator.region)
+
+    def in_region(self, region: str) -> "EmulatedAws":
+        """The same account in another Region."""
+        return EmulatedAws(Emulator(region, lambda _kind, number: f"127.77.2.{10 + number}"), self.port)
 
     def deploy(self, name: str, resources: dict[str, Any], **sections: Any) -> dict[str, str]:
         """Create or update a stack; its outputs."""
@@ -53,7 +57,8 @@ class EmulatedAws:
     def upload(self, template: dict[str, Any]) -> str:
         """A template's URL in S3, for one that is too large to pass inline."""
         if "templates" not in {bucket["Name"] for bucket in self.s3.list_buckets()["Buckets"]}:
-            self.s3.create_bucket(Bucket="templates", CreateBucketConfiguration={"LocationConstraint": REGION})
+            where = {"LocationConstraint": self.emulator.region}
+            self.s3.create_bucket(Bucket="templates", CreateBucketConfiguration=where)
         self.s3.put_object(Bucket="templates", Key="latest", Body=json.dumps(template))
         return "https://templates.s3.amazonaws.com/latest"
 
@@ -122,8 +127,8 @@ class EmulatedAws:
 
 
 @cache
-def _client(service: str, port: int) -> Any:
-    session = Session(OPERATOR, OPERATOR, region_name=REGION)
+def _client(service: str, port: int, region: str = REGION) -> Any:
+    session = Session(OPERATOR, OPERATOR, region_name=region)
     return session.client(service, endpoint_url=f"http://localhost:{port}")  # type: ignore[call-overload]
 
 

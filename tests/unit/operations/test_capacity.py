@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from rabbitmq_ec2.operations.__main__ import app
-from rabbitmq_ec2.operations.capacity.bill import bill, totals
+from rabbitmq_ec2.operations.capacity.bill import backup_items, bill, totals
 from rabbitmq_ec2.operations.capacity.efs import bursting, provisioned_mibps
 from rabbitmq_ec2.operations.capacity.figures import Figures, Load, complete
 from rabbitmq_ec2.operations.capacity.instances import Machine, needed
@@ -212,3 +212,28 @@ def test_bad_input_is_named_at_once(arguments: list[str], said: list[str]) -> No
     assert done.exit_code == 2
     assert isinstance(done.exception, SystemExit)
     assert [text for text in said if text not in done.stderr] == []
+
+
+@pytest.mark.parametrize(
+    ("backup", "vault", "usd"),
+    [
+        ({}, True, [183.8 * 0.023, 9 * 0.05]),
+        ({"interval_minutes": 360, "retention_days": 2}, False, [11 * 0.023]),
+        ({"copy_vault_arn": "arn:aws:backup:us-east-1:1:backup-vault:a"}, True, [4.227, 0.45, 0.45, 30.42 * 0.02]),
+        ({"copy_vault_arn": "arn:aws:backup:eu-west-1:1:backup-vault:a"}, True, [4.227, 0.45, 0.45]),
+        ({"messages": False}, True, [35 * 3 * 0.05]),
+        ({"messages": False}, False, []),
+    ],
+)
+def test_what_backups_of_one_gib_cost(backup, vault, usd):
+    production = load_environment("production")
+    changes = {"backup": backup, "efs": {"backups": vault}}
+    changed = production.model_copy(update={k: getattr(production, k).model_copy(update=v) for k, v in changes.items()})
+    assert [item.usd["provisioned"] for item in backup_items(changed, 1, 3)] == pytest.approx(usd, rel=0.001)
+
+
+@pytest.mark.parametrize("size", [["--backup-gib", "10"], ["--stored-gib", "30"]])
+def test_the_bill_includes_backups(size):
+    done = CliRunner().invoke(app, ["capacity", "--env", "production", "--messages", "10", "--json", *size])
+    items = json.loads(done.stdout)["usd_a_month"]["items"]
+    assert sum(one["usd"]["elastic"] for one in items if "backups" in one["name"]) == pytest.approx(46.8, abs=0.1)

@@ -26,8 +26,6 @@ from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT
 _PREFIXES = {"monitoring": "cloudwatch"}
 """IAM's name of a service, where it is not the one in signatures."""
 
-_RECOVERY_POINTS = re.compile(r"/backup-vaults/(?P<vault>[^/]+)/recovery-points/?(?P<point>.*)")
-
 _INVOCATION = re.compile(r"/2015-03-31/functions/(?P<function>[^/]+)/invocations")
 
 
@@ -70,9 +68,8 @@ def read(environ: Mapping[str, Any], body: bytes, region: str, signed_for: str) 
         operation, parameters = _s3(environ)
     elif service == "elasticfilesystem":
         operation, parameters = _efs(environ)
-    elif service == "backup" and (found := _RECOVERY_POINTS.fullmatch(unquote(environ["PATH_INFO"]))):
-        operation = "DeleteRecoveryPoint" if found["point"] else "ListRecoveryPointsByBackupVault"
-        parameters = found.groupdict()
+    elif service == "backup":
+        operation, parameters = _backup(environ, body)
     elif service == "lambda" and (found := _INVOCATION.fullmatch(unquote(environ["PATH_INFO"]))):
         operation, parameters = "InvokeFunction", found.groupdict()
     elif target := environ.get("HTTP_X_AMZ_TARGET"):
@@ -99,12 +96,16 @@ def wanted(request: Request) -> Iterable[tuple[str, Resource]]:
     if action in _SECRET_KEY_ACTIONS:
         secret = secretsmanager_backends[ACCOUNT][request.region].secrets.get(request.parameters["SecretId"])
         if key_id := getattr(secret, "kms_key_id", None):
-            needed.append((_SECRET_KEY_ACTIONS[action], _key(key_id, request.region, "secretsmanager")))
+            needed.append((_SECRET_KEY_ACTIONS[action], key_through(key_id, request.region, "secretsmanager")))
     if action == "secretsmanager:CreateSecret":
         if request.parameters.get("Tags"):
             needed.append(("secretsmanager:TagResource", needed[0][1]))
         if key_id := request.parameters.get("KmsKeyId"):
-            needed += [(use, _key(key_id, request.region, "secretsmanager")) for use in _SECRET_KEY_ACTIONS.values()]
+            needed += [
+                (use, key_through(key_id, request.region, "secretsmanager")) for use in _SECRET_KEY_ACTIONS.values()
+            ]
+    if action == "backup:StartRestoreJob":
+        needed.append(("iam:PassRole", Resource(request.parameters["IamRoleArn"])))
     if function := request.parameters.get("RotationLambdaARN"):
         needed.append(("lambda:InvokeFunction", Resource(function)))
     if action == "autoscaling:UpdateAutoScalingGroup" and "LaunchTemplate.LaunchTemplateId" in request.parameters:
@@ -147,7 +148,7 @@ def _s3(environ: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     if key and (call := f"{environ['REQUEST_METHOD']} {about}") in _S3_ACTIONS:
         return call, {"Bucket": bucket, "Key": key}
     call = f"{environ['REQUEST_METHOD']} {'object' if key else f'bucket?{about}' if about in _S3_ABOUT else 'bucket'}"
-    return call, {"Bucket": bucket, "Key": key}
+    return call, {"Bucket": bucket, "Key": key, "CopySource": environ.get("HTTP_X_AMZ_COPY_SOURCE")}
 
 
 _S3_HOST = re.compile(r"(.+)\.(?:s3\.|localhost)")
@@ -178,10 +179,36 @@ def _s3_wanted(request: Request) -> Iterator[tuple[str, Resource]]:
     bucket = s3_backends[ACCOUNT]["aws"].buckets.get(name)
     policy = bucket.policy.decode() if bucket and bucket.policy else None
     yield f"s3:{action}", Resource(f"arn:aws:s3:::{name}/{key}" if key else f"arn:aws:s3:::{name}", policy)
+    if source := request.parameters.get("CopySource"):
+        path, _, version = source.lstrip("/").partition("?")
+        read = dict(zip(("Bucket", "Key"), unquote(path).split("/", 1), strict=True))
+        yield from _s3_wanted(Request(request.region, "s3", "GET versionId" if version else "GET object", read))
     if action == "GetObject" and bucket and key not in bucket.keys:
         # Who may not list a bucket is not told that an object is missing either: 403, not 404.
         # https://docs.aws.amazon.com/AmazonS3/latest/API/API_GetObject.html
         yield "s3:ListBucket", Resource(f"arn:aws:s3:::{name}", policy)
+
+
+# -- AWS Backup, whose requests name a path ----------------------------------------------------------------------------
+
+
+def _backup(environ: Mapping[str, Any], body: bytes) -> tuple[str, dict[str, Any]]:
+    call = f"{environ['REQUEST_METHOD']} {unquote(environ['PATH_INFO']).rstrip('/')}"
+    for pattern, operation in _BACKUP_ACTIONS.items():
+        if found := re.fullmatch(pattern, call):
+            return operation, json.loads(body or b"{}") | found.groupdict()
+    return call, {}
+
+
+_BACKUP_ACTIONS = {
+    "GET /backup-vaults": "ListBackupVaults",
+    "GET /backup-vaults/(?P<vault>[^/]+)/recovery-points": "ListRecoveryPointsByBackupVault",
+    "DELETE /backup-vaults/[^/]+/recovery-points/(?P<RecoveryPointArn>.+)": "DeleteRecoveryPoint",
+    "GET /backup-jobs": "ListBackupJobs",
+    "GET /copy-jobs": "ListCopyJobs",
+    "PUT /restore-jobs": "StartRestoreJob",
+    "GET /restore-jobs/[^/]+": "DescribeRestoreJob",
+}
 
 
 # -- EFS, whose requests name a path -----------------------------------------------------------------------------------
@@ -249,7 +276,11 @@ def _tagged_volumes(request: Request) -> Iterable[Resource]:
 
 
 def _vault(request: Request) -> Iterable[Resource]:
-    return [Resource(request.parameters["point"] or request.arn(f"backup-vault:{request.parameters['vault']}"))]
+    return [Resource(request.arn(f"backup-vault:{request.parameters['vault']}"))]
+
+
+def _recovery_point(request: Request) -> Iterable[Resource]:
+    return [Resource(request.parameters["RecoveryPointArn"])]
 
 
 def _target_group(request: Request) -> Iterable[Resource]:
@@ -303,10 +334,11 @@ def topic_key(arn: str, region: str) -> Resource | None:
     topic = sns_backends[ACCOUNT][region].topics.get(arn)
     if topic is None or not topic.kms_master_key_id:
         return None
-    return _key(topic.kms_master_key_id, region, "sns")
+    return key_through(topic.kms_master_key_id, region, "sns")
 
 
-def _key(key_id: str, region: str, through: str) -> Resource:
+def key_through(key_id: str, region: str, through: str) -> Resource:
+    """A KMS key that a service uses for its caller."""
     keys = kms_backends[ACCOUNT][region]
     key = keys.keys[keys.get_key_id(key_id)]
     policy = key.policy if isinstance(key.policy, str) else json.dumps(key.policy)
@@ -351,7 +383,9 @@ _RESOURCES: Mapping[str, _Find] = {
         ("autoscaling", _none, "DescribeAutoScalingGroups DescribeInstanceRefreshes DescribeScalingActivities"),
         ("autoscaling", _group, "CompleteLifecycleAction RecordLifecycleActionHeartbeat SetInstanceHealth"),
         ("autoscaling", _group, "TerminateInstanceInAutoScalingGroup UpdateAutoScalingGroup"),
-        ("backup", _vault, "DeleteRecoveryPoint ListRecoveryPointsByBackupVault"),
+        ("backup", _none, "DescribeRestoreJob ListBackupJobs ListBackupVaults ListCopyJobs"),
+        ("backup", _recovery_point, "DeleteRecoveryPoint StartRestoreJob"),
+        ("backup", _vault, "ListRecoveryPointsByBackupVault"),
         ("cloudformation", _none, "ListExports ListStacks"),
         ("cloudformation", _stack, "CreateChangeSet CreateStack DeleteChangeSet DeleteStack DescribeChangeSet"),
         ("cloudformation", _stack, "DescribeStackEvents DescribeStackResource DescribeStackResources DescribeStacks"),
