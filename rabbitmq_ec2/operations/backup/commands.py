@@ -20,6 +20,7 @@ from rabbitmq_ec2.operations.backup.scope import Scope
 from rabbitmq_ec2.operations.backup.screen import backup_row, plan_document, plan_lines
 from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.backup.target import Target
+from rabbitmq_ec2.operations.backup.vault import fetch_recovery_point
 from rabbitmq_ec2.operations.cli import Env, Json, Yes, console, errors, progress_to, reported, show, sized
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
@@ -151,13 +152,23 @@ def restore(
         float | None,
         sized("mibps", "MiB/s of messages into a running cluster; 0 for no limit. Default: by the EFS throughput."),
     ] = None,
+    from_vault: Annotated[
+        bool, typer.Option("--from-vault", help="Use the cluster's newest AWS Backup recovery point in this Region.")
+    ] = False,
+    recovery_point: Annotated[
+        str | None, typer.Option(metavar="ARN", help="Use this AWS Backup recovery point. Implies --from-vault.")
+    ] = None,
 ) -> None:
     """Restore missing definitions, and messages on request or into a new cluster. Repeat it to resume."""
     if rate is not None and not 0 <= rate < math.inf:
         raise _bad_input(f"--rate {rate} is not a speed", "Give MiB/s, or 0 for no limit.")
+    if (from_vault := from_vault or recovery_point is not None) and bucket:
+        raise _bad_input("--from contradicts --from-vault and --recovery-point", "Use either a bucket or the vault.")
     request = _request(_scope(vhost, queues, into), at, attempt, messages=messages, definitions_only=definitions_only)
     deployment, say, result = Deployment(find_environment(env)), progress_to(as_json), Result()
     try:
+        if from_vault:
+            bucket = fetch_recovery_point(deployment, at, recovery_point, say)
         catalog = _catalog(deployment, bucket)
         target = Target(broker_of(deployment), force=force)
         plan = make_plan(catalog, target, request)

@@ -289,6 +289,7 @@ def test_an_odd_object_is_named_and_stops_no_other_virtual_host(cluster, restore
         (("--vhost=", "--messages", "AT"), "need a name"),
         (("--messages", "--definitions-only", "AT"), "contradicts"),
         (("--attempt=2",), "Add --messages"),
+        (("--from-vault",), "either a bucket or the vault"),
         (("--rate=-1",), "not a speed"),
         ((SHOP, "--queue=typo\udce9", "AT"), "no recent backup with the queue typo"),
     ],

@@ -1,0 +1,218 @@
+"""The numbered steps of docs/recovery.md, taken from the page and run against environments/production.yaml.
+
+Only the values that a first step assigns are replaced. The tests run in order, and need the AWS CLI on the PATH.
+"""
+
+import re
+import shlex
+import shutil
+import ssl
+import sys
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from urllib.parse import urlsplit
+
+import pika
+import pytest
+import yaml
+
+from rabbitmq_ec2.node.backup.state import CLUSTER_TAG
+from rabbitmq_ec2.operations.backup.stored import timestamp
+from rabbitmq_ec2.operations.clients.broker import broker_of
+from rabbitmq_ec2.operations.clients.trust import CA_BUNDLE
+from rabbitmq_ec2.settings.environment import EMULATED_ACCOUNT
+from tests.lab.amqp_client import consume, publish
+from tests.lab.apart.checkouts import deployed
+from tests.lab.deployed import PROJECT
+from tests.unit.docs.manual import tokens
+
+pytestmark = [pytest.mark.lab, pytest.mark.drill]
+
+NAME, PORT = "recovery", 4623
+VHOST, MESSAGES = "shop", 20
+ALL = list(range(MESSAGES))
+
+
+def steps(heading):
+    """The shell commands of a section, by the number of their step."""
+    found, section, number, page = {}, None, 0, tokens(PROJECT / "docs/recovery.md")
+    for index, token in enumerate(page):
+        if token.type == "heading_open":
+            section = page[index + 1].content
+        elif token.type == "list_item_open" and token.info:
+            number = int(token.info)
+        elif token.type == "fence" and section == heading:
+            found[number] = found.get(number, "") + token.content
+    assert found, f"docs/recovery.md has no commands under {heading}"
+    return found
+
+
+class Site:
+    """A production cluster, and its operator's shell."""
+
+    def __init__(self, checkouts):
+        self.checkouts, self.file = checkouts, checkouts.new / f"environments/{NAME}.yaml"
+
+    @property
+    def lab(self):
+        return self.checkouts.lab()
+
+    def follow(self, heading, only=None, **values):
+        """Any command that fails ends it."""
+        script = "".join(text for number, text in steps(heading).items() if only is None or number in only)
+        values |= {"ENV": NAME, "CLUSTER": self.lab.environment.cluster_name}
+        for name, value in values.items():
+            script = re.sub(rf"^{name}=.*$", f"{name}={shlex.quote(value)}", script, flags=re.MULTILINE)
+        print(output := self.checkouts.run(self.checkouts.new, "bash", "-euxo", "pipefail", "-c", script))
+        return output
+
+    def run(self, *arguments):
+        return self.checkouts.run(self.checkouts.new, sys.executable, "-m", "rabbitmq_ec2", *arguments, "--env", NAME)
+
+    def change(self, method, path, body=None):
+        broker_of(self.lab.deployment).change(method, path, body, timeout=60)
+
+    @contextmanager
+    def channel(self, vhost=VHOST):
+        lab = self.lab
+        endpoint, login = urlsplit(lab.deployment.parameter("amqps-endpoint")), lab.credentials()
+        trust = pika.SSLOptions(ssl.create_default_context(cafile=lab.paths.state / "pki/ca.pem"), endpoint.hostname)
+        credentials = pika.PlainCredentials(login.username, login.password)
+        at = pika.ConnectionParameters(endpoint.hostname, endpoint.port, vhost, credentials, ssl_options=trust)
+        with pika.BlockingConnection(at) as connection:
+            yield connection.channel()
+
+    def take(self, queue="orders", vhost=VHOST):
+        """All of its messages."""
+        with self.channel(vhost) as channel:
+            return consume(channel, queue, 10 * MESSAGES)
+
+    def back_up(self):
+        """A virtual host with a backlog in one bound queue. Returns the time just before the accident."""
+        self.change("PUT", f"vhosts/{VHOST}", {})
+        with self.channel() as channel:
+            channel.queue_delete("orders")
+            publish(channel, "orders", MESSAGES)
+            channel.queue_bind("orders", "amq.direct", "orders")
+        self.run("backup", "create")
+        return timestamp(datetime.now(UTC))
+
+    def is_bound(self):
+        return broker_of(self.lab.deployment).is_bound(VHOST, "amq.direct", "orders")
+
+    def lose_file_system(self):
+        lab = self.lab
+        self.run("lab", "fault", "power-cut", "--replace-after=1800", *(node.name for node in lab.environment.nodes))
+        for directory in lab.paths.efs_directory(lab.deployment.parameter("file-system-id"), "/nodes").glob("*/*"):
+            shutil.rmtree(directory) if directory.is_dir() else directory.unlink()
+
+    def assert_protected(self):
+        aws, cluster = self.lab.deployment.aws, self.lab.environment.cluster_name
+        for kind in ("network", "storage", "cluster", "access", "observability", "messaging"):
+            [stack] = aws.cloudformation.describe_stacks(StackName=f"{cluster}-{kind}")["Stacks"]
+            assert stack["EnableTerminationProtection"], kind
+        first, second = aws.load_balancing.describe_load_balancers()["LoadBalancers"]
+        for balancer in (first, second):
+            found = aws.load_balancing.describe_load_balancer_attributes(LoadBalancerArn=balancer["LoadBalancerArn"])
+            assert {"Key": "deletion_protection.enabled", "Value": "true"} in found["Attributes"]
+        settings = yaml.safe_load(self.file.read_text())
+        settings["efs"].pop("existing", None)
+        assert settings == self.checkouts.settings
+
+
+def as_production(settings):
+    text = (PROJECT / "environments/production.yaml").read_text()
+    production = yaml.safe_load(text.replace(yaml.safe_load(text)["account"], EMULATED_ACCOUNT))
+    del production["access"]["private_zone"]  # this machine could not resolve its names
+    own = {key: settings[key] for key in ("name", "cluster_name", "aws_endpoint", "versions")}
+    settings.clear()
+    settings |= production | own | {"messaging": {}}
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    assert shutil.which("aws"), "the manual's steps need the AWS CLI"
+    with deployed(None, tmp_path_factory.mktemp(NAME), NAME, PORT, as_production) as checkouts:
+        site = Site(checkouts)
+        site.file.write_text(yaml.safe_dump(checkouts.settings))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv(CA_BUNDLE, str(site.lab.paths.state / "pki/ca.pem"))
+            site.assert_protected()
+            yield site
+
+
+@pytest.fixture(autouse=True)
+def protected_afterward(site):
+    yield
+    site.assert_protected()
+
+
+@pytest.mark.parametrize("accident", ["orders/contents", "orders"], ids=["purged", "deleted"])
+def test_purged_or_deleted_queue(site, accident):
+    at = site.back_up()
+    site.change("DELETE", f"queues/{VHOST}/{accident}")
+    site.run("backup", "create")
+    for _ in range(2):
+        assert "restore complete" in site.follow("Purged or deleted queue", VHOST=VHOST, QUEUE="orders", AT=at)
+    assert (site.is_bound(), site.take()) == (True, ALL)
+
+
+def test_deleted_virtual_host(site):
+    at = site.back_up()
+    site.change("DELETE", f"vhosts/{VHOST}")
+    site.follow("Deleted virtual host", VHOST=VHOST, AT=at)
+    assert (site.is_bound(), site.take()) == (True, ALL)
+
+
+def test_deleted_binding_and_user(site):
+    site.change("PUT", f"vhosts/{VHOST}", {})
+    site.change("PUT", "users/manual", {"password": "manual", "tags": []})
+    site.change("PUT", f"permissions/{VHOST}/manual", dict.fromkeys(("configure", "write", "read"), ".*"))
+    at = site.back_up()
+    site.change("DELETE", "users/manual")
+    site.change("DELETE", f"bindings/{VHOST}/e/amq.direct/q/orders/orders")
+    site.follow("Deleted exchange, binding, policy or user", VHOST=VHOST, AT=at)
+    assert broker_of(site.lab.deployment).has(f"permissions/{VHOST}/manual")
+    assert (site.is_bound(), site.take()) == (True, ALL)
+
+
+def test_inspect_a_backup(site):
+    at = site.back_up()
+    for _ in range(2):
+        site.follow("Inspect a backup", VHOST=VHOST, COPY="copy", AT=at)
+    assert site.take(vhost="copy") == site.take() == ALL
+    site.change("DELETE", "vhosts/copy")
+
+
+def test_lost_file_system(site):
+    site.back_up()
+    outbox = site.lab.deployment.parameter("outbox-table")
+    site.lose_file_system()
+    assert "restore complete" in site.follow("Lost file system")
+    assert (site.is_bound(), site.take()) == (True, ALL)
+    assert site.lab.deployment.parameter("outbox-table") == outbox
+
+
+def test_lost_bucket(site):
+    site.back_up()
+    site.run("lab", "vault-jobs")
+    site.lose_file_system()
+    site.follow("Lost file system", only=(1, 3, 4))
+    s3 = site.lab.deployment.aws.s3
+    for name in [one["Name"] for one in s3.list_buckets()["Buckets"] if "backups" in one["Name"].lower()]:
+        assert CLUSTER_TAG in str(s3.get_bucket_tagging(Bucket=name))
+        listed = s3.list_object_versions(Bucket=name)
+        for version in listed.get("Versions", []) + listed.get("DeleteMarkers", []):
+            s3.delete_object(Bucket=name, Key=version["Key"], VersionId=version["VersionId"])
+        s3.delete_bucket(Bucket=name)
+    assert "restore complete" in site.follow("Lost bucket or Region")
+    assert (site.is_bound(), site.take()) == (True, ALL)
+
+
+def test_deleted_stacks(site):
+    site.back_up()
+    with site.channel() as channel:
+        publish(channel, "after the backup", MESSAGES)
+    site.follow("Lost file system", only=(1, 3, 4))
+    site.follow("Deleted stacks")
+    assert site.take() == site.take("after the backup") == ALL
