@@ -124,16 +124,18 @@ class OddObjects(ExitStack):
             self.binding,
             self.consumer,
             self.by_http,
+            self.delivery,
             *[self.message] * 3,
         )
 
-    def connect(self, properties=None):
+    def connect(self, properties=None, *, confirms=True):
         parameters = copy(self.parameters)
         parameters.client_properties, parameters.heartbeat = properties, 0
         connection = pika.BlockingConnection(parameters)
         self.callback(self._close, connection)
         channel = connection.channel()
-        channel.confirm_delivery()
+        if confirms:
+            channel.confirm_delivery()
         return channel
 
     def _close(self, connection):
@@ -167,6 +169,12 @@ class OddObjects(ExitStack):
         self.put("parameters/operator_policy", LATIN_1, {"value": policy})
         channel = self.connect({LATIN_1: "yes", "connection_name": sized(b"S", LATIN_1)})
         channel.basic_consume("latin", print, arguments={LATIN_1: "yes"})
+
+    def crash(self, queue):
+        """Each leader of this queue fails to start the consumer's timer."""
+        self.call("queue_declare", queue, durable=True, arguments={"x-consumer-timeout": 2**63 - 1})
+        self.call("basic_consume", queue, print)
+        self.connect(confirms=False).basic_publish("", queue, b"")
 
     def name(self):
         return self.random.choice(TEXTS) + self.random.choice(("", str(self.random.randrange(100))))
@@ -243,3 +251,14 @@ class OddObjects(ExitStack):
         to_queue = "", self.random.choice([*self.queues, "dead-letter"])
         route = self.random.choice((to_queue, to_queue, (self.random.choice(self.exchanges), self.key())))
         self.call("basic_publish", *route, self.random.choice(BYTES), properties)
+
+    def delivery(self):
+        """A consumer holds a message, or returns it, so that the queue's timers and dead-lettering run."""
+        queue, outcome = self.random.choice([*self.queues, "latin"]), self.random.choice(("hold", "requeue", "reject"))
+        self.call("basic_publish", "", queue, b"", pika.BasicProperties(headers=self.table()))
+        self.history.append((outcome, queue))
+        channel = self.connect()
+        channel.basic_qos(prefetch_count=1)
+        method, _, _ = next(channel.consume(queue, inactivity_timeout=0.2))
+        if method and outcome != "hold":
+            channel.basic_reject(method.delivery_tag, requeue=outcome == "requeue")

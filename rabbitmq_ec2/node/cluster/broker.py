@@ -165,10 +165,10 @@ class Broker:
         queues = self.quorum_queues()
         return sorted(q.name for q in queues if not q.leader or (q.leader == member and (q.vhost, q.name) in ended))
 
-    def without_member(self) -> list[str]:
+    def without_member(self, but: Collection[tuple[str, str]] = ()) -> list[str]:
         """The names of the quorum queues with a member on this node that have fewer than three at work, whether the
-        others' nodes run or not."""
-        return sorted(name for _, name in self._failing(WITHOUT_MEMBER))
+        others' nodes run or not. `but` has virtual hosts and names to leave out."""
+        return sorted(name for _, name in self._failing(WITHOUT_MEMBER).difference(but))
 
     def quorum_critical(self) -> list[dict[str, Any]]:
         """What would lose its majority without this node: `name`, `virtual_host` and `type` of each."""

@@ -68,6 +68,13 @@ def incomplete_queues(queues: Iterable[QuorumQueue], size: int) -> str | None:
     return f"quorum queues without {size} online members: {named(short)}"
 
 
+def short_of_members(broker: Broker, queues: Sequence[QuorumQueue], size: int) -> list[QuorumQueue]:
+    """The queues that `incomplete_queues` finds, except those that have crashed."""
+    short = [queue for queue in queues if _lacks(queue, size)]
+    crashed = crashed_queues(broker.quorum_statuses()) if short else set()
+    return [queue for queue in short if (queue.vhost, queue.name) not in crashed]
+
+
 def named(queues: Sequence[str]) -> str:
     """The first of them by name, and how many more there are."""
     more = f" and {len(queues) - NAMED_QUEUES} more" if len(queues) > NAMED_QUEUES else ""
@@ -86,6 +93,20 @@ def uneven_leaders(queues: Sequence[QuorumQueue], size: int) -> str | None:
     led = Counter(queue.leader for queue in queues if queue.leader)
     most = [f"{node} leads {count} of {len(queues)}" for node, count in led.items() if count > len(queues) // size + 1]
     return "; ".join(most) or None
+
+
+def crashed_queues(statuses: Mapping[tuple[str, str], Sequence[Mapping[str, Any]]]) -> set[tuple[str, str]]:
+    """Queues that have no majority because their processes have ended on running nodes. Nothing waits for them.
+
+    One argument is enough for that, such as an `x-consumer-timeout` of 2^63 - 1. Such a queue does not come back, and
+    a node that leaves takes its files along. If all queues have crashed, the nodes are at fault and none is excused.
+    """
+    found = {
+        key
+        for key, members in statuses.items()
+        if members and 2 * sum(member.get("Raft State") == "noproc" for member in members) >= len(members)
+    }
+    return found if len(found) < len(statuses) else set()
 
 
 class CatchUp:
@@ -112,9 +133,10 @@ class CatchUp:
         them in turn would take one call per queue.
         """
         first, statuses = None, broker.quorum_statuses()
+        crashed = crashed_queues(statuses)
         for queue in queues:
             key = (queue.vhost, queue.name)
-            if key in self._passed or (first and key in self._marks):
+            if key in self._passed or key in crashed or (first and key in self._marks):
                 continue
             if reason := self._reason(key, statuses.get(key) or broker.quorum_status(*key)):
                 first = first or reason

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 
-from rabbitmq_ec2.node.cluster.whole import CatchUp, missing_nodes, named
+from rabbitmq_ec2.node.cluster.whole import CatchUp, crashed_queues, missing_nodes, named
 from rabbitmq_ec2.node.errors import NotYet
 from rabbitmq_ec2.node.host import Host
 
@@ -38,6 +38,7 @@ class Quorum:
                 # Waiting for a stream that was declared with too few replicas would let one team block every update.
                 size, streams = len(self._host.cluster.node_names), broker.replicated_queues()[1]
                 short = {(stream.vhost, stream.name) for stream in streams if 0 < len(stream.members) < size}
+                short |= crashed_queues(broker.quorum_statuses())
                 names = sorted(item["name"] for item in critical if (item["virtual_host"], item["name"]) not in short)
                 return f"without this node, these would lose their majority: {named(names)}" if names else None
         return f"await_online_quorum_plus_one: {result.output[-200:] or 'no answer'}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from rabbitmq_ec2.node.cluster.broker import Broker, QuorumQueue
-from rabbitmq_ec2.node.cluster.whole import CatchUp, incomplete_queues, missing_nodes, missing_votes
+from rabbitmq_ec2.node.cluster.whole import CatchUp, incomplete_queues, missing_nodes, missing_votes, short_of_members
 from rabbitmq_ec2.node.errors import Unreachable
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.journal import log
@@ -76,10 +76,11 @@ class Whole:
         """None once all is well with the queues, too. Gives queues that lack a member theirs on the way."""
         try:
             queues = self._broker.quorum_queues()
-            self._grow(queues)
+            short = short_of_members(self._broker, queues, len(self._nodes))
+            self._grow(short)
             return (
                 self.missing_nodes()
-                or incomplete_queues(queues, len(self._nodes))
+                or incomplete_queues(short, len(self._nodes))
                 or self._catch_up.behind(self._broker, queues)
             )
         except Unreachable as error:

@@ -101,7 +101,9 @@ def _host_table(seen: Survey) -> Table:
 def _facts(seen: Survey) -> list[tuple[str, str]]:
     facts = []
     if seen.broker:
-        short = incomplete_queues(seen.broker.queues, len(seen.nodes)) or seen.broker.without_member
+        short = (
+            incomplete_queues(seen.broker.queues, len(seen.nodes)) or seen.broker.without_member or seen.broker.crashed
+        )
         facts.append(
             ("Queues", f"{len(seen.broker.queues)} quorum queues, {'not all' if short else 'all'} fully replicated")
         )

@@ -15,7 +15,13 @@ from rabbitmq_ec2.node.cluster.lock import LOCK, Lock
 from rabbitmq_ec2.node.cluster.ownership import Ownership
 from rabbitmq_ec2.node.cluster.report import SLOW_WRITE_MS, Health, QueueReport
 from rabbitmq_ec2.node.cluster.table import record
-from rabbitmq_ec2.node.cluster.whole import MAX_GROWN_STREAM_MIB, incomplete_queues, missing_nodes, named
+from rabbitmq_ec2.node.cluster.whole import (
+    MAX_GROWN_STREAM_MIB,
+    crashed_queues,
+    incomplete_queues,
+    missing_nodes,
+    named,
+)
 from rabbitmq_ec2.node.errors import Unreachable
 from rabbitmq_ec2.node.machine.clock import parse_stamp
 from rabbitmq_ec2.node.metrics.names import RANKS
@@ -49,6 +55,8 @@ class BrokerView:
     plugin: Sequence[dict[str, Any]] = ()
     """See `Broker.plugin_status`."""
     streams: Sequence[QuorumQueue] = ()
+    crashed: Sequence[tuple[str, str]] = ()
+    """Virtual host and name of the queues in `whole.crashed_queues`. They are not in `without_member`."""
 
     def short_streams(self) -> list[str]:
         """Streams that lack a replica, whether or not all nodes run."""
@@ -105,7 +113,7 @@ class Survey:
         degraded += self.broker_objections() + self.unfinished_rotations()
         degraded += self._host_findings() + self._lock_findings() + [f"alarm: {name}" for name in self.alarms or ()]
         degraded += self.broker.plugin_faults() if self.broker else []
-        degraded += self._stream_findings() + self._task_findings() + self._backup_findings()
+        degraded += self._crash_findings() + self._stream_findings() + self._task_findings() + self._backup_findings()
         unknown = [Finding("unknown", self.cluster, reason) for reason in self.missing]
         return unknown + [Finding("degraded", self.cluster, what) for what in degraded]
 
@@ -122,12 +130,17 @@ class Survey:
             return []
         nodes = [node.name for node in self.nodes]
         short = self.broker.without_member
+        working = [queue for queue in self.broker.queues if (queue.vhost, queue.name) not in self.broker.crashed]
         said = (
             missing_nodes(nodes, self.broker.running),
-            incomplete_queues(self.broker.queues, len(nodes))
+            incomplete_queues(working, len(nodes))
             or (f"quorum queues with a stopped member: {named(short)}" if short else None),
         )
         return [what for what in said if what]
+
+    def explained_alarms(self) -> tuple[str, ...]:
+        """Alarms that a crashed queue keeps firing. `broker_objections` covers the other queues."""
+        return ("-queues-without-leader:", "-not-whole:") if self.broker and self.broker.crashed else ()
 
     def _host_findings(self) -> list[str]:
         found = []
@@ -154,7 +167,11 @@ class Survey:
                 found.append(f"{node.name}: Consul's peers are {', '.join(sorted(peers)) or 'none'}")
         return found
 
-    # A team can cause these three, so they must not stop a roll: no text begins with a node's name.
+    # A team can cause these, so they must not stop a roll: no text begins with a node's name.
+
+    def _crash_findings(self) -> list[str]:
+        crashed = [f"{name} in {vhost}" for vhost, name in self.broker.crashed] if self.broker else []
+        return [f"crashed quorum queues: {named(crashed)}"] if crashed else []
 
     def _stream_findings(self) -> list[str]:
         short = self.broker.short_streams() if self.broker else []
@@ -251,9 +268,10 @@ def read_broker(deployment: Deployment) -> BrokerView:
     uptime = {
         item["name"]: item["uptime"] / 1000 for item in broker.get("nodes?columns=name,uptime") if "uptime" in item
     }
-    (queues, streams), short = broker.replicated_queues(), broker.without_member()
-    delayed, until = broker.delayed_messages()
-    return BrokerView(broker.running_nodes(), uptime, queues, short, delayed, until, broker.plugin_status(), streams)
+    (queues, streams), crashed = broker.replicated_queues(), sorted(crashed_queues(broker.quorum_statuses()))
+    short, (delayed, until) = broker.without_member(but=crashed), broker.delayed_messages()
+    running, plugin = broker.running_nodes(), broker.plugin_status()
+    return BrokerView(running, uptime, queues, short, delayed, until, plugin, streams, crashed)
 
 
 def read_alarms(deployment: Deployment) -> list[str]:

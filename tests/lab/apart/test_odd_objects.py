@@ -22,7 +22,7 @@ from rabbitmq_ec2.node.chores.grow_streams import GROW
 from rabbitmq_ec2.node.chores.hold_limits import HoldLimits
 from rabbitmq_ec2.node.cluster.declarations import Declarations, VirtualHost
 from rabbitmq_ec2.node.cluster.document import Queues
-from rabbitmq_ec2.node.cluster.whole import CatchUp, incomplete_queues
+from rabbitmq_ec2.node.cluster.whole import CatchUp, crashed_queues, incomplete_queues, short_of_members
 from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.node.reconcile.topology import Topology
 from rabbitmq_ec2.operations.clients.broker import broker_at
@@ -92,6 +92,10 @@ def agent_pass(brokers, **vhosts):
     return run.problems
 
 
+def critical(broker):
+    return {(item["virtual_host"], item["name"]) for item in broker.quorum_critical()}
+
+
 def command(*arguments, codes=(0,)):
     done = CliRunner().invoke(app, list(map(str, arguments)), catch_exceptions=False)
     assert done.exit_code in codes, done.output
@@ -127,18 +131,31 @@ def test_the_agent_the_drain_check_and_status_work_beside_any_objects(cluster, s
 
         for number in (1, 2, 3):
             broker.grow(f"b{number}@localhost")
-        until(lambda: not incomplete_queues(broker.quorum_queues(), 3), 60)
+        until(lambda: not short_of_members(broker, broker.quorum_queues(), 3), 60)
         catch_up = CatchUp()
         until(lambda: not catch_up.behind(broker, broker.quorum_queues()), 60)
         assert ("calm", "work") in broker.quorum_statuses()
-        assert broker.without_leader("b1@localhost", all_run=True) == []
-        until(lambda: cluster.evaluate(GROW) == "0" and not broker.quorum_critical(), 90)
+        assert "work" not in broker.without_leader("b1@localhost", all_run=True)
+        until(
+            lambda: cluster.evaluate(GROW) == "0" and critical(broker) <= crashed_queues(broker.quorum_statuses()), 90
+        )
         assert not incomplete_queues(broker.replicated_queues()[1], 3)
 
         assert broker.delayed_messages()[0] >= 0
         assert not [line for line in queue_warnings(broker) if " in odd: " not in line]
         assert all(" in odd" in line or "more objects" in line for line in unlistable_warnings(broker))
         assert_drafts(cluster, tmp_path)
+
+
+def test_a_queue_that_its_own_argument_crashes_is_known_and_can_be_deleted(cluster):
+    broker = api(cluster)
+    agent_pass(cluster, odd=TEAM)
+    with odd_objects(0, cluster) as odd:
+        odd.crash("doomed")
+        until(lambda: crashed_queues(broker.quorum_statuses()) == critical(broker) == {("odd", "doomed")}, 90)
+        until(lambda: not CatchUp().behind(broker, broker.quorum_queues()), 30)
+    broker.change("DELETE", "queues/odd/doomed", None, timeout=90)
+    assert not critical(broker)
 
 
 def test_status_names_each_object_that_breaks_a_listing(cluster):
