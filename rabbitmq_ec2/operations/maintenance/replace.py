@@ -41,7 +41,7 @@ def objections(seen: Survey, but: Sequence[str] = ()) -> list[str]:
         found.append(f"{seen.lock.holder_node} holds the maintenance lock ({seen.lock.reason})")
     if seen.alarms is None:
         found.append("the alarms cannot be read")
-    unimportant = (*OF_APPLICATIONS, "-stale-backup-", *but)
+    unimportant = (*OF_APPLICATIONS, "-stale-backup-", *seen.explained_alarms(), *but)
     return found + [f"alarm {what}" for what in seen.alarms or () if not any(name in what for name in unimportant)]
 
 
