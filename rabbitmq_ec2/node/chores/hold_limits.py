@@ -46,7 +46,10 @@ class HoldLimits:
         listed = broker.get("vhosts?columns=name,tags&disable_stats=true", list)
         tags = {item["name"]: item.get("tags") or [] for item in listed if "name" in item}
         vhosts = list(tags)
-        _enter(run, vhosts)
+        # Deleting a virtual host begins with its permissions. A queue that is declared meanwhile would leave replicas
+        # behind, so one that has lost them gets its dead-letter queues back only in the next pass.
+        leaving = (_enter(run, vhosts) & self._proven) - run.declared.virtual_hosts.keys()
+        self._proven -= leaving
         limits, no_limits = _policies(run, "operator-policies", vhosts)
         ordinary, no_ordinary = _policies(run, "policies", vhosts)
         self._warn(ordinary)
@@ -64,7 +67,7 @@ class HoldLimits:
             if declared:
                 with run.attempt(vhost=vhost):
                     _hold_budget(broker, vhost, declared, tags[vhost])
-            if vhost not in no_ordinary:
+            if vhost not in no_ordinary and vhost not in leaving:
                 with run.attempt(vhost=vhost):
                     self._dead_letter(run, vhost, ordinary, keep=not declared or declared.dead_lettering)
 
@@ -96,10 +99,10 @@ class HoldLimits:
         self._hiding = hiding
 
 
-def _enter(run: Run, vhosts: list[str]) -> None:
+def _enter(run: Run, vhosts: list[str]) -> set[str]:
     """Let this user into virtual hosts that know nothing of it: their queues would be missing from every list.
 
-    Rights that somebody gave it there on purpose stay as they are.
+    Rights that somebody gave it there on purpose stay as they are. Returns the virtual hosts where it had none.
     """
     broker = run.broker
     me = broker.get("whoami", dict)["name"]
@@ -110,6 +113,7 @@ def _enter(run: Run, vhosts: list[str]) -> None:
                 path = f"permissions/{quoted(vhost)}/{quoted(me)}"
                 broker.change("PUT", path, {"configure": ".*", "write": ".*", "read": ".*"})
                 log.info("virtual host %s: granted permissions to %s", vhost, me)
+    return set(vhosts) - known
 
 
 def _keep_higher_caps(vhost: str, wanted: Mapping[str, Policy], found: Policies) -> None:

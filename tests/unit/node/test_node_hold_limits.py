@@ -125,13 +125,24 @@ def test_a_virtual_host_that_is_gone_by_then_does_not_stop_the_others(api: Api) 
 
 @pytest.mark.parametrize("kind", ["operator-policies", "policies"])
 def test_policies_that_cannot_be_listed_keep_nothing_from_another_virtual_host(api: Api, kind: str) -> None:
-    for path in (kind, f"{kind}/%2F"):
+    for path in (kind, f"{kind}/%2F", "parameters/operator_policy", "parameters/operator_policy/%2F"):
         api.world.loopback.on(f"GET /api/{path}", "", status=500)
     api.world.loopback.on(f"GET /api/{kind}/orders", [])
     with pytest.raises(NotYet, match=f"^virtual host /: GET /api/{kind}/%2F: HTTP 500: $"):
         api.agent()()
     assert (api.names("operator-policies", "orders"), api.names("policies", "orders")) == (LIMITS, ORDINARY)
     assert (api.names(kind, "/"), all(api.found.values())) == (set(), True)
+
+
+def test_no_queue_is_declared_in_a_virtual_host_that_may_be_in_the_middle_of_its_deletion(api: Api) -> None:
+    chore = api.agent()
+    chore()
+    api.permitted.remove("orders")
+    api.made.discard("ordersdead-letter")
+    chore()
+    assert "ordersdead-letter" not in api.made
+    chore()
+    assert "ordersdead-letter" in api.made
 
 
 def test_a_classic_queue_that_would_lose_messages_to_a_new_cap_keeps_them(api: Api) -> None:
