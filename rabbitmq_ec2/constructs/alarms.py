@@ -307,6 +307,12 @@ def _reserves(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]
             spare_minutes=LEADER_CHANGE_MINUTES,
         ),
         alarms.on(
+            "many-queues",
+            "The cluster has so many queues that recovery from a node loss is at risk.",
+            measures.cluster(names.QUEUES, "Sum"), ">", measures.environment.queue_alarm_threshold,
+            minutes=15, no_data=SILENCE_IS_FINE, spare_minutes=LEADER_CHANGE_MINUTES,
+        ),
+        alarms.on(
             "held-messages",
             "Dead-lettered or unroutable messages need attention.",
             measures.cluster(names.HELD), ">", 0, minutes=15, no_data=SILENCE_IS_FINE,

@@ -293,6 +293,7 @@ class AlarmsProps(TypedDict, total=False):
 
     recipients: Sequence[str]
     topic_arn: str | None
+    max_queues: int | None
 
 
 class BackupProps(TypedDict, total=False):

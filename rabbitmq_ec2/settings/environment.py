@@ -27,7 +27,13 @@ from rabbitmq_ec2.settings.fields import (
     UserData,
 )
 from rabbitmq_ec2.settings.iam import Iam
-from rabbitmq_ec2.settings.instance_types import INSTANCE_TYPES, Architecture, InstanceType, memory_gib
+from rabbitmq_ec2.settings.instance_types import (
+    INSTANCE_TYPES,
+    Architecture,
+    InstanceType,
+    memory_gib,
+    recoverable_queues,
+)
 from rabbitmq_ec2.settings.network import Vpc
 from rabbitmq_ec2.settings.teams import Name, User, UserName, VirtualHost, VirtualHostLimits
 from rabbitmq_ec2.settings.versions import Versions
@@ -44,7 +50,6 @@ StackKind = Literal["network", "storage", "cluster", "access", "teams", "observa
 
 EndpointRole = Literal["amqp", "management"]
 """The two ways in."""
-
 
 
 class Instance(Section):
@@ -128,6 +133,13 @@ class Alarms(Section):
         default=None,
         description="An existing SNS topic in this region, instead of a new one. Its policy, and its KMS key's, must "
         "let cloudwatch.amazonaws.com publish.",
+    )
+    max_queues: int | None = Field(
+        default=None,
+        ge=1,
+        le=1_000_000,
+        description="Queues in the whole cluster above which many-queues fires, 1 to 1,000,000, because recovery from "
+        "a node loss slows with their number. The default depends on the instance type: see docs/runbook.md.",
     )
 
 
@@ -296,6 +308,11 @@ class Environment(Section):
     def max_delayed_messages(self) -> int:
         """`queues.max_delayed_messages`, or its default for the instance type."""
         return self.queues.max_delayed_messages or 150_000 * (memory_gib(self.instance.type) - 1)
+
+    @property
+    def queue_alarm_threshold(self) -> int:
+        """`alarms.max_queues`, or half of what the instance type should recover."""
+        return self.alarms.max_queues or recoverable_queues(self.instance.type) // 2
 
     @property
     def programs(self) -> dict[str, Artifact]:

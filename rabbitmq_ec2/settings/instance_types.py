@@ -28,6 +28,12 @@ INSTANCE_TYPES: dict[str, Architecture] = {
     for size in sizes.split()
 }
 
+TESTED_QUEUES = 5000
+"""Idle quorum queues that recover from a node loss with 2 vCPUs and 8 GiB (docs/benchmarks.md)."""
+
+_MAX_SCALE = 4
+"""Recovery also waits for EFS and for the metadata store, which a larger instance does not speed up."""
+
 
 def is_burstable(instance_type: str) -> bool:
     """Whether processor and network of `instance_type` run on credits."""
@@ -41,6 +47,16 @@ def memory_gib(instance_type: str) -> int:
     if size.endswith("xlarge"):
         return of_large * 2 * int(size.removesuffix("xlarge") or 1)
     return of_large // {"small": 4, "medium": 2, "large": 1}[size]
+
+
+def recoverable_queues(instance_type: str) -> int:
+    """How many queues a cluster of one of INSTANCE_TYPES should get back after a node loss: an estimate.
+
+    Every node has a replica of every quorum queue, so the scarcer of CPU and memory decides.
+    """
+    size = instance_type.partition(".")[2]
+    cpus = 4 * int(size.removesuffix("xlarge") or 1) if size.endswith("xlarge") else 2
+    return int(TESTED_QUEUES * min(cpus / 2, memory_gib(instance_type) / 8, _MAX_SCALE))
 
 
 def _known(value: str) -> str:

@@ -83,6 +83,11 @@ def test_every_alarm_tells_the_topic_of_both_turns_by_itself_or_by_a_common_one(
         assert alarm.get("AlarmActions") == alarm.get("OKActions") == told, name
 
 
+def test_the_queues_of_all_nodes_count_together(synthesis: Synthesis) -> None:
+    alarm, threshold = alarms(synthesis)["many-queues"], synthesis.environment.queue_alarm_threshold
+    assert (alarm["MetricName"], alarm["Statistic"], alarm["Threshold"]) == (names.QUEUES, "Sum", threshold)
+
+
 def test_every_alarm_says_what_missing_data_means(synthesis: Synthesis) -> None:
     rules = {name: alarm["TreatMissingData"] for name, alarm in alarms(synthesis).items()}
     gone = {name for name, rule in rules.items() if rule == "breaching"}

@@ -20,7 +20,7 @@ REPLACED_LIMIT_SECONDS = 3600.0
 
 POLL_SECONDS = 2.0
 
-OF_APPLICATIONS = ("-held-messages:", "-full-queue:")
+OF_APPLICATIONS = ("-held-messages:", "-full-queue:", "-many-queues:")
 """Alarms about what applications do with their messages. They speak against no replacement."""
 
 OF_ROTATIONS = ("-rotation-function:", "-unfinished-rotation:")

@@ -62,7 +62,7 @@ def alarmed(changed_project: Path) -> Iterator[Lab]:
         "aws_endpoint": "http://localhost:4597",
         "queues": {"max_length": 1000, "max_length_bytes": 1024**2, "delivery_limit": 20},
         "efs": {"throughput_mode": "bursting", "backups": False},
-        "alarms": {"recipients": ["on-call@example.com"]},
+        "alarms": {"recipients": ["on-call@example.com"], "max_queues": 8},
     }
     (folder / f"{NAME}.yaml").write_text(yaml.safe_dump(settings))
     environment = load_environment(NAME, folder)
@@ -205,7 +205,7 @@ def test_every_alarm_goes_off_by_its_cause_and_tells_somebody_once(alarmed: Lab)
     break_off_rotation(lab, "administrator")
     lab.deployment.aws.secrets.rotate_secret(SecretId=f"{CLUSTER}/monitoring")  # last: its alarm lasts one minute
     reserves = ("full-queue", "held-messages", "delayed-messages-late", "local-disk", "memory", "file-handles")
-    common = ("outage", "slow-storage", "failed-rotation", "stale-backup")
+    common = ("many-queues", "outage", "slow-storage", "failed-rotation", "stale-backup")
     watch.until(
         {f"ALARM: {name}" for name in (*reserves, *common)},
         {"queues-without-leader", "rotation-function", "efs-burst-credits", "efs-throughput", "efs-io-limit"},

@@ -11,6 +11,7 @@ from rabbitmq_ec2.node.cluster.declarations import Declarations
 from rabbitmq_ec2.operations.migrate.policy_matching import KINDS, NEWEST, QUORUM, reach
 from rabbitmq_ec2.settings.declarations import declarations
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
+from rabbitmq_ec2.settings.instance_types import TESTED_QUEUES
 from rabbitmq_ec2.settings.load import load_environment
 
 ENVIRONMENTS = Path(__file__).parents[3] / "environments"
@@ -60,6 +61,17 @@ def test_limits_for_all_teams_apply_where_a_team_sets_none(declare):
 def test_shipped_environments_limit_every_team(name):
     limits = load_environment(name, ENVIRONMENTS).virtual_host_limits
     assert (limits.max_queues, limits.max_connections) == (200, 500)
+
+
+@pytest.mark.parametrize(
+    ("instance", "share"),
+    [("m7i.large", 0.5), ("t3.small", 0.125), ("r7i.large", 0.5), ("c7i.2xlarge", 1), ("m7i.24xlarge", 2)],
+)
+def test_the_alarm_on_queues_scales_with_the_scarcer_of_cpu_and_memory(tmp_path, instance, share):
+    for alarms, expected in (({}, int(TESTED_QUEUES * share)), ({"max_queues": 7}, 7)):
+        file = LOCAL | {"instance": LOCAL["instance"] | {"type": instance}, "alarms": alarms}
+        (tmp_path / "local.yaml").write_text(yaml.safe_dump(file))
+        assert load_environment("local", tmp_path).queue_alarm_threshold == expected
 
 
 def test_a_budget_needs_the_plugin(tmp_path):
