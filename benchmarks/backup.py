@@ -2,8 +2,9 @@
 
     python -m benchmarks.backup --env local
 
-It needs a deployed lab (`make deploy`). Other running labs distort the results. The messages are restored into the
-same cluster, after their virtual host was deleted, from a copy of the backup under another cluster ID.
+It needs a deployed lab (`make deploy`). Other running labs distort the results. A small queue beside the backlog is
+purged and restored alone. Then the virtual host is deleted and restored. The second table backs up tiny messages
+followed by large ones.
 """
 
 import argparse
@@ -12,9 +13,9 @@ import subprocess
 import sys
 import threading
 import time
-import uuid
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from pathlib import Path
 
 import pika
@@ -24,8 +25,8 @@ from rich.table import Table
 from rabbitmq_ec2.lab.hosts.host import Host
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.node.backup.archive import MESSAGES
-from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.backup.create import create_backup
+from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.clients.broker import amqp_parameters, broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.fast_amqp import Publisher
@@ -34,6 +35,14 @@ from rabbitmq_ec2.settings.load import load_environment
 
 SIZE = 10_000
 """Bytes per message: random hexadecimal digits, which compress to about half."""
+
+SMALL_QUEUE = 100
+"""Messages."""
+
+TINY, LARGE_BYTES = 500, 15_000_000
+
+SETTLE_SECONDS = 20
+"""For the broker to move what was published from memory to its segment files."""
 
 
 @contextmanager
@@ -76,50 +85,101 @@ def fill(application: Application, count: int) -> None:
     publisher.close()
 
 
-def measure(deployment: Deployment, megabytes: int) -> list[float]:
-    """One row of the table."""
-    environment, s3, count = deployment.environment, deployment.aws.s3, megabytes * 1_000_000 // SIZE
-    host = max(Host.all(LabPaths.of(environment)), key=lambda one: one.spec.az)  # it takes the backups
-    agent, broker = process(host, "rabbitmq_ec2.node\0agent"), process(host, "beam.smp")
+def publish(deployment: Deployment, vhost: str, queue: str, sizes: Iterable[int]) -> None:
+    """Declare a queue, and publish a message of each size."""
+    with pika.BlockingConnection(amqp_parameters(deployment, vhost, "benchmark")) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare(queue, durable=True)
+        for size in sizes:
+            channel.basic_publish("", queue, bytes(size), pika.BasicProperties(delivery_mode=2))
+
+
+def backing_up(deployment: Deployment) -> tuple[int, int]:
+    """The agent and the broker that take the backups."""
+    host = max(Host.all(LabPaths.of(deployment.environment)), key=lambda one: one.spec.az)
+    return process(host, "rabbitmq_ec2.node\0agent"), process(host, "beam.smp")
+
+
+def restore(deployment: Deployment, vhost: str, arguments: list[str], queue: str, count: int) -> list[float]:
+    """Seconds, and the peak memory of the command and of a broker. The queue must then have `count` messages."""
+    scope = ["--env", deployment.environment.name, "--vhost", vhost, "--rate", "0", "--yes"]
+    begun = time.monotonic()
+    command = subprocess.Popen([sys.executable, "-m", "rabbitmq_ec2", "restore", *scope, *arguments], stdout=sys.stderr)
+    with peak_memory([command.pid, backing_up(deployment)[1]]) as peaks:
+        if command.wait():
+            raise SystemExit("the restore failed")
+    seconds = time.monotonic() - begun
+    with pika.BlockingConnection(amqp_parameters(deployment, vhost, "benchmark")) as connection:
+        if (found := connection.channel().queue_declare(queue, passive=True).method.message_count) != count:
+            raise SystemExit(f"{found} of {count} messages were restored")
+    return [seconds, *peaks]
+
+
+def measure(deployment: Deployment, megabytes: int) -> dict[str, float]:
+    """One column of the first table."""
+    count, (agent, broker), api = megabytes * 1_000_000 // SIZE, backing_up(deployment), broker_of(deployment)
     with Application(deployment) as application:
+        vhost = application.name
         create_backup(deployment, MESSAGES)  # postpones the scheduled one
         fill(application, count)
+        publish(deployment, vhost, "small", [SIZE] * SMALL_QUEUE)
         before, said = resident(broker), {}
         with peak_memory([agent, broker]) as copying:
-            create_backup(deployment, MESSAGES, lambda line: said.update({line: time.monotonic()}))
+            state = create_backup(deployment, MESSAGES, lambda line: said.update({line: time.monotonic()}))
         backup_seconds = time.monotonic() - said["started"]
 
-        backup = next(Catalog(s3, [deployment.parameter("backup-bucket")]).newest_first(kind=MESSAGES))
-        bucket, place = uuid.uuid4().hex, {"LocationConstraint": environment.region}
-        s3.create_bucket(Bucket=bucket, CreateBucketConfiguration=place)  # type: ignore[arg-type]
-        s3.copy_object(Bucket=bucket, Key="messages/other.zip", CopySource=backup.location)  # type: ignore[arg-type]
-        broker_of(deployment).change("DELETE", f"vhosts/{application.name}", None, timeout=60)
-        arguments = ["restore", "--env", environment.name, "--from", bucket, "--vhost", application.name, "--yes"]
-        begun = time.monotonic()
-        command = subprocess.Popen([sys.executable, "-m", "rabbitmq_ec2", *arguments, "--force"], stdout=sys.stderr)
-        with peak_memory([command.pid, broker]) as restoring:
-            if command.wait():
-                raise SystemExit("the restore failed")
-        restore_seconds = time.monotonic() - begun
-        with pika.BlockingConnection(amqp_parameters(deployment, application.name, "benchmark")) as connection:
-            if (found := connection.channel().queue_declare("backlog", passive=True).method.message_count) != count:
-                raise SystemExit(f"{found} of {count} messages were restored")
-    return [megabytes, backup_seconds, copying[0], before, copying[1], restore_seconds, *restoring]
+        at = ["--at", timestamp(datetime.fromisoformat(state.good_at))]
+        api.change("DELETE", f"queues/{vhost}/small/contents", None)
+        one, *_ = restore(deployment, vhost, [*at, "--queue", "small"], "small", SMALL_QUEUE)
+        api.change("DELETE", f"vhosts/{vhost}", None, timeout=60)
+        everything, command, restoring = restore(deployment, vhost, [*at, "--messages"], "backlog", count)
+    return {
+        "backlog, MB": megabytes,
+        "backup, s": backup_seconds,
+        "  agent, MB": copying[0],
+        "  broker before, MB": before,
+        "  broker during, MB": copying[1],
+        "restore, s": everything,
+        "  command, MB": command,
+        "  broker, MB": restoring,
+        "restore of the small queue, s": one,
+        "  percent of the whole restore": 100 * one / everything,
+    }
+
+
+def measure_large(deployment: Deployment, count: int) -> dict[str, float]:
+    """One column of the second table."""
+    _, broker = backing_up(deployment)
+    with Application(deployment) as application:
+        publish(deployment, application.name, "mixed", [10] * TINY + [LARGE_BYTES] * count)
+        time.sleep(SETTLE_SECONDS)
+        before = resident(broker)
+        with peak_memory([broker]) as peaks:
+            state = create_backup(deployment, MESSAGES)
+        if state.messages < TINY + count:
+            raise SystemExit(f"{state.messages:.0f} of {TINY + count} messages were saved")
+    return {"messages of 15 MB": count, "broker before, MB": before, "broker during, MB": peaks[0]}
+
+
+def show(small: dict[str, float], large: dict[str, float]) -> None:
+    """Two columns and their ratio."""
+    table = Table("", "small", "large", "ratio")
+    for name, one in small.items():
+        table.add_row(name, f"{one:.1f}", f"{large[name]:.1f}", f"{large[name] / one:.2f}")
+    Console().print(table)
 
 
 def main() -> None:
-    """Measures and prints the table."""
+    """Measures and prints the tables."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--env", default="local")
     parser.add_argument("--megabytes", type=int, nargs=2, default=[100, 1000])
+    parser.add_argument("--large-messages", type=int, nargs=2, default=[8, 64])
     arguments = parser.parse_args()
     deployment = Deployment(load_environment(arguments.env))
-    small, large = (measure(deployment, megabytes) for megabytes in arguments.megabytes)
-    names = ("backlog, MB", "backup, s", "  agent, MB", "  broker before, MB", "  broker, MB")
-    table = Table("", "small", "large", "ratio")
-    for name, one, other in zip((*names, "restore, s", "  command, MB", "  broker, MB"), small, large, strict=True):
-        table.add_row(name, f"{one:.1f}", f"{other:.1f}", f"{other / one:.2f}")
-    Console().print(table)
+    show(*(measure(deployment, megabytes) for megabytes in arguments.megabytes))
+    show(*(measure_large(deployment, count) for count in arguments.large_messages))
 
 
 if __name__ == "__main__":
