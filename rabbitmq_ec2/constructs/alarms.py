@@ -324,6 +324,12 @@ def _reserves(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]
             measures.cluster(names.DELAYED_LATE), ">", DELAYED_LATE_SECONDS, minutes=10, no_data=SILENCE_IS_FINE,
             spare_minutes=LEADER_CHANGE_MINUTES,
         ),
+        alarms.on(  # not in the composite stale-backup: one team's stream must not hide that all backups fail
+            "stale-backup-incomplete",
+            "The last backup lacks a definition or a queue's messages.",
+            measures.cluster(names.BACKUP_INCOMPLETE), ">", 0, minutes=5, no_data=SILENCE_IS_FINE,
+            section="incomplete-backup",
+        ),
         alarms.on(
             "file-handles",
             f"A broker is above {FULL_PERCENT}% of its file descriptor limit.",

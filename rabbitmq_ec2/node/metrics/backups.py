@@ -1,4 +1,4 @@
-"""How overdue the backups are. Every node reports it, so it keeps growing if the responsible agent hangs."""
+"""How overdue and how incomplete backups are. Every node reports it, in case the responsible agent hangs."""
 
 from __future__ import annotations
 
@@ -22,15 +22,17 @@ ROLL_MINUTES = 60
 def backup_overdue(host: Host, since: str) -> dict[str, float]:
     """One message backup may fail. Before the first backup, its age counts from `since`."""
 
-    def beyond(kind: str, minutes: float) -> float:
-        age = host.clock.now() - parse_stamp(read_state(host.table, kind).good_at or since)
-        return max(0.0, age.total_seconds() - 60 * minutes)
-
     try:
         interval = setting(host, INTERVAL_TAG)
     except (NotYet, *AwsError):
         interval = ROLL_MINUTES  # a bucket that is gone must not silence the alarm
+    allowed = {DEFINITIONS: DEFINITIONS_MINUTES} | ({MESSAGES: 2 * interval + ROLL_MINUTES} if interval else {})
     with suppress(*AwsError):
-        messages = beyond(MESSAGES, 2 * interval + ROLL_MINUTES) if interval else 0.0
-        return {names.BACKUP_OVERDUE: max(messages, beyond(DEFINITIONS, DEFINITIONS_MINUTES))}
+        states = {kind: read_state(host.table, kind) for kind in allowed}
+        beyond = [
+            (host.clock.now() - parse_stamp(state.good_at or since)).total_seconds() - 60 * allowed[kind]
+            for kind, state in states.items()
+        ]
+        missing = max(state.missing for state in states.values())
+        return {names.BACKUP_OVERDUE: max(0.0, *beyond), names.BACKUP_INCOMPLETE: missing}
     return {}

@@ -66,6 +66,8 @@ UNFINISHED_ROTATIONS = "UnfinishedRotations"
 """Secrets of which the cluster works with another value than clients read, or accepts a former one for too long."""
 BACKUP_OVERDUE = "BackupOverdue"
 """By how much the last good backup exceeds its allowed age."""
+BACKUP_INCOMPLETE = "BackupIncomplete"
+"""Definitions and queues that the last backup lacks, wholly or in part."""
 
 OF_CLUSTER = {
     FULLEST_QUEUE: "Percent",
@@ -77,6 +79,7 @@ OF_CLUSTER = {
     QUEUES: "Count",
     UNFINISHED_ROTATIONS: "Count",
     BACKUP_OVERDUE: "Seconds",
+    BACKUP_INCOMPLETE: "Count",
 }
 """What every node sees of the cluster, with its unit. Only with the dimension CLUSTER."""
 

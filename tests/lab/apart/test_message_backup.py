@@ -299,7 +299,7 @@ def test_messages_that_leave_in_every_pass_are_counted(team):
         Loop = fun Loop() ->
             {team.lookup("busy")},
             Publish(<<"a-slow-one">>, 25000), Publish(<<"busy">>, 1),
-            rabbit_amqqueue:basic_get(Q, true, <<>>, rabbit_queue_type:init()), timer:sleep(50), Loop() end,
+            rabbit_queue_type:dequeue(Q, true, none, <<>>, rabbit_queue_type:init()), timer:sleep(50), Loop() end,
         Publish(<<"busy">>, 1),
         spawn(fun() -> catch Loop() end).""")  # fmt: skip
     [finding] = team.back_up(mibps=0.5).manifest.findings

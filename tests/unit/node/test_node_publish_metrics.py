@@ -126,6 +126,7 @@ def test_a_node_of_a_whole_cluster_sends_every_metric(world: World, publish: Pub
         names.QUEUES: 4,
         names.UNFINISHED_ROTATIONS: 0,
         names.BACKUP_OVERDUE: 0,
+        names.BACKUP_INCOMPLETE: 0,
     }
 
 

@@ -2,8 +2,9 @@
 
 import copy
 import io
+import json
+import random
 from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -17,9 +18,9 @@ from rabbitmq_ec2.node.chores.back_up import BackUpMessages
 from rabbitmq_ec2.node.cluster.table import Table
 from rabbitmq_ec2.node.metrics.backups import backup_overdue
 from rabbitmq_ec2.operations.backup.catalog import Catalog
-from rabbitmq_ec2.operations.backup.stored import Backup
 from rabbitmq_ec2.operations.errors import OperationError
 from tests.unit.node.fakes import DynamoDB, ManualClock
+from tests.unit.operations.backup.archives import RELEASE_0_3, stored
 
 FORMAT_1 = Path(__file__).with_name("format-1.zip")
 
@@ -138,14 +139,57 @@ def test_either_kind_of_backup_can_be_overdue(cluster):
     assert overdue == [225, 60, 0]
 
 
-def stored(content):
-    def get_object(**request):
-        first, last = map(int, request["Range"].removeprefix("bytes=").split("-"))
-        return {"Body": io.BytesIO(content[first : last + 1])}
+def test_a_backup_that_lacks_a_queue_is_saved_and_raises_the_metric(cluster):
+    def finding(kind, name):
+        return frame(
+            b"F", json.dumps({"kind": kind, "vhost": "shop", "name": name, "count": 3, "reason": "why"}).encode()
+        )
 
-    s3 = SimpleNamespace(get_object=get_object, head_object=lambda **_: {"Metadata": {}})
-    version = {"Key": "messages/old.zip", "VersionId": "1", "Size": len(content), "LastModified": datetime.now(UTC)}
-    return Backup(s3, "backups", version)
+    def incomplete():
+        return backup_overdue(cluster.host, cluster.clock.stamp())["BackupIncomplete"]
+
+    cluster.response = finding("moving", "busy") + frame(b"K", b"\0") + TWO_MESSAGES + frame(b"E")
+    assert (cluster.back_up(MESSAGES).problem, incomplete()) == ("", 0)
+
+    cluster.response = (
+        finding("moving", "busy") * 30 + finding("messages", "caf\U0010ffe9\n") + TWO_MESSAGES + frame(b"E")
+    )
+    state = cluster.back_up(MESSAGES)
+    assert state.problem == "not saved: 3 messages of queue caf\\xe9\\n in virtual host shop (why)"
+    assert (state.messages, len(state.findings), len(cluster.backups()[0].manifest.findings)) == (2, 20, 31)
+    cluster.back_up(DEFINITIONS)
+    assert incomplete() == 1
+
+
+def test_an_unexpected_error_is_recorded(cluster):
+    cluster.response = frame(b"?") + frame(b"E")
+    assert "unexpected frame" in cluster.back_up(MESSAGES).problem
+
+
+def interleaved(size=0):
+    """A backup in which the queue `small` has two runs."""
+    file, frames = io.BytesIO(), []
+    for name, data in (("small", b"first"), ("large", random.Random(1).randbytes(size)), ("small", b"second")):
+        frames += [(b"Q", json.dumps(["shop", name]).encode()), (b"M", b"\0\0\0\1" + data)]
+    archive.write(file, archive.Manifest("old", "", "4.3.6"), {name: [] for name in IDENTITY}, frames)
+    return file.getvalue()
+
+
+def test_one_queue_is_read_without_downloading_the_others():
+    content, downloads = bytearray(interleaved(20_000_000)), []
+    content[10_000_000] ^= 1
+    backup = stored(content, downloads=downloads)
+    assert [data for _, _, data in backup.batches([("shop", "small")])] == [b"first", b"second"]
+    assert sum(downloads) < 1_000_000
+    with pytest.raises(OperationError, match="corrupt"):
+        backup.verify()
+
+
+def test_one_queue_is_read_from_a_backup_of_release_0_3():
+    backup = stored(RELEASE_0_3.read_bytes())
+    backup.verify()
+    assert (backup.manifest.format, backup.manifest.findings, len(backup.manifest.counts)) == (1, [], 5)
+    assert sum(count for _, count, _ in backup.batches([("shop", "amq.delayed.later")])) == 2
 
 
 def test_format_1_opens_and_a_later_format_is_refused():
@@ -159,7 +203,8 @@ def test_format_1_opens_and_a_later_format_is_refused():
         stored(later.getvalue()).verify()
 
 
-def test_damage_anywhere_is_refused_or_changes_nothing():
+@pytest.mark.parametrize("good", [FORMAT_1.read_bytes(), interleaved()], ids=["format 1", "format 2"])
+def test_damage_anywhere_is_refused_or_changes_nothing(good):
     def content(data):
         backup = stored(data)
         try:
@@ -168,7 +213,6 @@ def test_damage_anywhere_is_refused_or_changes_nothing():
             return None
         return backup.manifest, backup.definitions(), list(backup.batches())
 
-    good = FORMAT_1.read_bytes()
     expected = content(good)
     for at in [*range(0, len(good), 13), *range(len(good) - 220, len(good))]:
         assert content(good[:at]) is None
