@@ -105,6 +105,14 @@ batches_grow_up_to_their_limits_test_() ->
     [?_assertEqual(Next, message_backup_reader:next_size(Size, Bytes))
      || {Size, Bytes, Next} <- [{1, 0, 2}, {64, 64, 64}, {8, 2000000, 4}, {1, 16000000, 1}]].
 
+any_bytes_survive_as_text_test() ->
+    Pieces = [<<>>, <<"a">>, <<233>>, <<233/utf8>>, <<16#10FFE9/utf8>>, <<16#10FF7F/utf8>>, <<244, 143>>, <<237, 160, 128>>],
+    [begin
+         #{name := [Text]} = Escaped = message_backup_text:escape(#{name => [Bytes]}),
+         ?assertEqual(Text, unicode:characters_to_binary(Text)),
+         ?assertEqual(#{name => [Bytes]}, message_backup_text:unescape(Escaped))
+     end || A <- Pieces, B <- Pieces, Bytes <- [<<A/binary, B/binary>>]].
+
 an_error_reason_loses_what_could_be_a_message_test() ->
     ?assertEqual(badmatch, message_backup_reader:kind({{badmatch, <<"secret">>}, []})).
 
