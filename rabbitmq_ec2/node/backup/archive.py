@@ -24,7 +24,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, replace
-from typing import IO, Any
+from typing import IO, Any, Callable
 
 from rabbitmq_ec2.node.backup.definitions import Definitions
 from rabbitmq_ec2.node.backup.findings import Finding
@@ -54,6 +54,8 @@ class Manifest:
     restored: bool = False
     """Whether the cluster had been restored from another one."""
     format: int = FORMAT
+    finished_at: str = ""
+    """When the last message had been read. Format 1 lacks it."""
     findings: Sequence[Finding] = ()
     marks: Sequence[Sequence[str]] = ()
     """Virtual host, name and mark of the delay queues. A live queue with the same mark still holds what is not due."""
@@ -64,11 +66,17 @@ class Manifest:
         return {(vhost, name): count for vhost, name, count in self.queues}
 
 
-def write(file: IO[bytes], manifest: Manifest, definitions: Definitions, frames: Iterable[Frame] | None) -> Manifest:
+def write(
+    file: IO[bytes],
+    manifest: Manifest,
+    definitions: Definitions,
+    frames: Iterable[Frame] | None,
+    now: Callable[[], str] = str,
+) -> Manifest:
     """Write a backup in one pass, and return its manifest with what the frames add to it."""
     with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
         archive.writestr("definitions.json", json.dumps(definitions))
-        manifest = _write_messages(archive, manifest, frames or ())
+        manifest = replace(_write_messages(archive, manifest, frames or ()), finished_at=now())
         archive.writestr("manifest.json", json.dumps(asdict(manifest)))
     return manifest
 

@@ -81,7 +81,7 @@ def _take(host: Host, kind: str, saved: str, progress: Callable[[int], None]) ->
     frames = _messages(host, progress) if kind == MESSAGES else None
     manifest = Manifest(cluster, started, version, restored=restored, findings=findings)
     with upload(host.aws.s3, host.instance.backup_bucket, f"{kind}/{cluster}.zip", {"started": started}) as file:
-        manifest = archive.write(file, manifest, definitions, frames)
+        manifest = archive.write(file, manifest, definitions, frames, host.clock.stamp)
     state = _reporting(State(started, messages=sum(manifest.counts.values()), digest=digest()), manifest.findings)
     log.info("backup of %s saved, as of %s", kind, started)
     if state.missing:

@@ -55,6 +55,11 @@ class Backup:
         started = self._s3.head_object(**self.location)["Metadata"].get("started")
         return datetime.fromisoformat(started) if started else self._modified
 
+    @property
+    def finished(self) -> datetime:
+        """What left a queue before this time may be missing. For a backup that does not record it, when it began."""
+        return datetime.fromisoformat(at) if (at := self.manifest.finished_at) else self.time
+
     @cached_property
     def manifest(self) -> Manifest:
         """Its origin and message counts."""

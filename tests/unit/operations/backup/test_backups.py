@@ -161,6 +161,17 @@ def test_a_backup_that_lacks_a_queue_is_saved_and_raises_the_metric(cluster):
     assert incomplete() == 1
 
 
+def test_a_backup_records_when_its_copy_ended(cluster, monkeypatch):
+    def slowly(*_):
+        yield from archive.read_frames(io.BytesIO(TWO_MESSAGES))
+        cluster.clock.sleep(600)
+
+    monkeypatch.setattr(take, "_messages", slowly)
+    cluster.back_up(MESSAGES)
+    [backup], old = cluster.backups(), stored(RELEASE_0_3.read_bytes())
+    assert ((backup.finished - backup.time).total_seconds(), old.finished) == (600, old.time)
+
+
 def test_an_unexpected_error_is_recorded(cluster):
     cluster.response = frame(b"?") + frame(b"E")
     assert "unexpected frame" in cluster.back_up(MESSAGES).problem
