@@ -2,27 +2,40 @@
 %% restore of one queue must not deliver them to the others.
 -module(message_backup_delayed).
 -include_lib("rabbit_common/include/resource.hrl").
--export([mark/1, waiting_after/2, fate/4]).
+-export([mark/2, last_index/1, waiting_after/2, fate/4]).
 
-%% [Mark], which tells this delay queue from a later one of the same name. The first backup makes it.
-mark(QName) ->
+%% [Mark] for what was copied up to a Raft index. Its first part tells this delay queue from a later one of the same name.
+mark(QName, Index) ->
     Add = fun(Q) -> amqqueue:set_options(Q, maps:merge(#{mark => base64:encode(rabbit_guid:gen())}, amqqueue:get_options(Q))) end,
     try
         {ok, Q} = rabbit_amqqueue:lookup(QName),
         Marked = case amqqueue:get_options(Q) of #{mark := _} -> Q; _ -> rabbit_amqqueue:update(QName, Add) end,
-        [map_get(mark, amqqueue:get_options(Marked))]
+        [<<(map_get(mark, amqqueue:get_options(Marked)))/binary, "@", (integer_to_binary(Index))/binary>>]
     catch error:_ -> [] % it was deleted
     end.
 
-%% The time after which the backup's messages come due from the live queue anyway, or `never`. Origins has the mark of
-%% the queue that was backed up, and the key under which the backup would have been restored into this one.
+%% The Raft index of all that a delay queue has confirmed; -1 for another queue, or if it does not answer.
+last_index(Q) ->
+    try
+        true = delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q)),
+        {ok, Leader} = quorum_compat_queue:confirm_leader(amqqueue:get_pid(Q), 5000),
+        quorum_compat_queue:applied(Leader, 5000)
+    catch _:_ -> -1
+    end.
+
+%% The time after which the backup's messages come due from the live queue anyway, or `never`. Origins has the backup's
+%% mark, and the key under which it would have been restored into this queue. Either gives the index of the backup's last
+%% message here. A queue that holds nothing that old was purged, or has delivered them all.
 waiting_after(Q, Origins) ->
     Options = amqqueue:get_options(Q),
-    Known = [maps:get(mark, Options, none) | maps:keys(maps:get(restores, Options, #{}))],
-    case delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q)) andalso Known -- Origins =/= Known
-         andalso quorum_compat_queue:query(Q, query_messages_total) =/= {ok, 0} of
-        true -> delayed_exchange_time:now();
-        false -> never
+    Indexes = [binary_to_integer(Index) || #{mark := Mark} <- [Options], <<Origin/binary>> <- Origins,
+                                           [Same, Index] <- [binary:split(Origin, <<"@">>)], Same =:= Mark]
+              ++ [Index || Key := #{last_index := Index} <- maps:get(restores, Options, #{}), lists:member(Key, Origins)],
+    Last = lists:max([-1 | Indexes]),
+    case Last >= 0 andalso quorum_compat_queue:query(Q, overview) of
+        {ok, #{smallest_raft_index := Oldest}} when is_integer(Oldest), Oldest =< Last -> delayed_exchange_time:now();
+        unavailable -> throw(queue_is_full_or_unavailable);
+        _ -> never
     end.
 
 %% {add, Message}, `waiting` or `unrouted`. Only is `all`, or the one queue that may get the message.

@@ -95,7 +95,8 @@ wanted({Seen, Live}, Last, Copied) ->
 %% {compacted, HowMany} if entries were settled and gone before they were read.
 copy(_, [], _) -> complete;
 copy({#resource{virtual_host = VHost, name = Name} = QName, _} = Log, Ranges, #sink{write = Write, format = Format} = Sink) ->
-    Mark = [One || Format > 1, delayed_exchange_broker:is_delay_queue(QName), One <- message_backup_delayed:mark(QName)],
+    Mark = [One || Format > 1, delayed_exchange_broker:is_delay_queue(QName),
+                   One <- message_backup_delayed:mark(QName, element(2, lists:last(Ranges)))],
     Write(frame($Q, rabbit_json:encode(message_backup_text:escape([VHost, Name | Mark])))),
     case ask(Log, {copy, Ranges}, Sink) of
         {done, complete, _} -> complete;

@@ -9,8 +9,9 @@
 %% position       all messages before it are dealt with
 %% ahead          those after it that a classic queue took although it refused an earlier one
 %% sending        the size of the batch that is announced and not counted
-%% waiting_after  see message_backup_delayed
--define(TALLY, #{position => 0, ahead => [], sending => 0, added => 0, waiting => 0, uncertain => 0, waiting_after => never}).
+%% waiting_after, last_index: see message_backup_delayed
+-define(TALLY, #{position => 0, ahead => [], sending => 0, added => 0, waiting => 0, uncertain => 0,
+                 waiting_after => never, last_index => -1}).
 
 %% `occupied`: appending could push live messages out of the queue.
 state(QName) ->
@@ -83,7 +84,8 @@ append_new(QName, #{first := First, messages := Messages, running := IsRunning, 
     Position = lists:min([max(Done, First + length(Messages)) | Excess ++ Refused ++ Unconfirmed]),
     Counted = #{added => length(Added), uncertain => length(Unconfirmed),
                 waiting => length([Number || {Number, waiting} <- Fates, Number < Position])},
-    Next = Tally#{position := Position, ahead := [Number || Number <- Ahead ++ Added, Number >= Position]},
+    Next = Tally#{position := Position, ahead := [Number || Number <- Ahead ++ Added, Number >= Position],
+                  last_index := case Added of [] -> map_get(last_index, Tally); _ -> message_backup_delayed:last_index(Q) end},
     save(QName, Request, maps:merge_with(fun(_, Before, More) -> Before + More end, Next, Counted)),
     Refused ++ Unconfirmed =:= [] orelse throw(queue_is_full_or_unavailable),
     Excess =:= [] orelse throw(queue_is_full),

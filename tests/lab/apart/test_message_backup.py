@@ -510,6 +510,19 @@ def test_a_delay_queue_gets_what_is_not_due_only_if_it_lost_it(team):
         assert [(one.added, one.waiting) for one in team.restore(job)] == [expected]
 
 
+def test_a_purged_delay_queue_gets_everything_back_although_it_holds_new_messages(team):
+    source = team.vhost, "amq.delayed.later"
+    with team.channel() as channel:
+        declare_delays(channel)
+        publish(channel, "both", numbered(3), "later", **{"x-delay": 3_600_000})
+        backup = team.back_up()
+        for attempt in ("", "again"):
+            time.sleep(3)  # a purge spares what the worker has not yet given back
+            team.brokers.evaluate(f"{team.lookup(source[1])}, {{ok, _}} = rabbit_amqqueue:purge(Q).")
+            publish(channel, "both", numbered(5), "later", **{"x-delay": 3_600_000})
+            assert [(one.added, one.waiting) for one in team.restore(Job(backup, source, attempt=attempt))] == [(3, 0)]
+
+
 def test_a_restored_delayed_message_never_returns_to_its_former_virtual_host(team):
     source, (second, third) = (team.vhost, "amq.delayed.later"), (team.new_vhost(), team.new_vhost())
     for vhost in (team.vhost, second, third):
