@@ -132,8 +132,7 @@ def restore(
         bool,
         typer.Option(
             "--force",
-            help="Include deleted users and shovels, and another cluster's messages even if this one is not new. "
-            "With --vhost and --at, also refill queues that are missing, or empty and without consumers.",
+            help="Include deleted users and shovels, and another cluster's messages even if this one is not new.",
         ),
     ] = False,
     yes: Yes = False,

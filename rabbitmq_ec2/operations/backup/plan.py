@@ -1,5 +1,6 @@
 """Chooses the backups for a restore, and works out what will and will not come back. Changes nothing."""
 
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -10,7 +11,7 @@ from rabbitmq_ec2.node.backup.definitions import Definitions, identities
 from rabbitmq_ec2.node.backup.findings import DEFINITION
 from rabbitmq_ec2.node.cluster.releases import series
 from rabbitmq_ec2.operations.backup.catalog import Catalog
-from rabbitmq_ec2.operations.backup.replay import Consent, Replay, earlier_backup
+from rabbitmq_ec2.operations.backup.replay import Replay, earlier_backup
 from rabbitmq_ec2.operations.backup.scope import Scope, of_vhost, queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
 from rabbitmq_ec2.operations.backup.target import Target, moves_messages
@@ -71,31 +72,48 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
             plan.incomplete.append(f"{finding}; {earlier_backup(source)}")
     if request.definitions_only:
         plan.left_out.append("messages (--definitions-only)")
-    elif not (consent := _consent(plan, target, request)):
-        plan.left_out.append("messages (this cluster may have delivered them since; --messages restores them)")
-    elif backup := next(catalog.newest_first(source.time, cluster=source.cluster_id, kind=MESSAGES), None):
-        _require_compatible(backup, target, messages=True)
-        is_recovery = is_new and source.cluster_id != target.cluster_id
-        running = not is_recovery or bool(scope.queues or scope.into) or request.attempt > 1
-        plan.replay = replay = Replay(backup, scope, consent, running, request.attempt)
-        replay.plan(target, queues_of(plan.create), at)
-        plan.left_out += [f"messages published after {timestamp(backup.time)}", *replay.left_out]
-        plan.incomplete += replay.incomplete
+    elif request.messages or source.cluster_id != target.cluster_id:
+        _add_messages(plan, catalog, target, request, is_recovery=is_new and source.cluster_id != target.cluster_id)
+    elif _seems_to_want_messages(plan, catalog, target, request):
+        plan.incomplete.append("messages (--force does not replay them: add --messages, or else --definitions-only)")
     else:
-        lines = plan.incomplete if request.messages else plan.left_out
-        lines.append("messages (there is no message backup until then)")
+        plan.left_out.append("messages (this cluster may have delivered them since; --messages restores them)")
     plan.hint = "" if at or scope.into else _hint(catalog, target, plan, scope)
     return plan
 
 
-def _consent(plan: Plan, target: Target, request: Request) -> Consent | None:
-    if request.messages:
-        return Consent.ALL
-    if plan.definitions_from.cluster_id != target.cluster_id:
-        return Consent.ALL if target.force else Consent.PREDECESSOR
-    # A deleted user's consumers are disconnected, so its queues look idle although nothing happened to them.
+def _add_messages(plan: Plan, catalog: Catalog, target: Target, request: Request, *, is_recovery: bool) -> None:
+    scope, at = request.scope, request.at
+    for backup in _message_backups(catalog, plan.definitions_from):
+        if not (request.messages and at and backup.time != at and backup.finished > at):
+            break
+        plan.left_out.append(
+            f"messages of the backup that began at {timestamp(backup.time)} (it was still being taken at --at, and may "
+            "show the accident; its exact time as --at selects it)"
+        )
+    else:
+        lines = plan.incomplete if request.messages else plan.left_out
+        lines.append("messages (there is no message backup until then)")
+        return
+    _require_compatible(backup, target, messages=True)
+    running = not is_recovery or bool(scope.queues or scope.into) or request.attempt > 1
+    plan.replay = replay = Replay(backup, scope, request.messages or target.force, running, request.attempt)
+    replay.plan(target, queues_of(plan.create), at)
+    plan.left_out += [f"messages published after {timestamp(backup.time)}", *replay.left_out]
+    plan.incomplete += replay.incomplete
+
+
+def _message_backups(catalog: Catalog, source: Backup) -> Iterator[Backup]:
+    return catalog.newest_first(source.time, cluster=source.cluster_id, kind=MESSAGES)
+
+
+def _seems_to_want_messages(plan: Plan, catalog: Catalog, target: Target, request: Request) -> bool:
+    """`--force --at` restores another cluster's messages. With this one's backup, it is for users and shovels only."""
     is_for_access = plan.create["users"] or any(map(moves_messages, plan.create["parameters"]))
-    return Consent.IDLE_QUEUES if target.force and request.at and request.scope.vhost and not is_for_access else None
+    if is_for_access or not (target.force and request.at and request.scope.vhost):
+        return False
+    backup = next(_message_backups(catalog, plan.definitions_from), None)
+    return backup is not None and any(map(request.scope.has, backup.manifest.counts))
 
 
 def _choose(catalog: Catalog, clusters: list[str], at: datetime | None, scope: Scope) -> Backup:

@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from enum import Enum, auto
 
 from rabbitmq_ec2.node.backup.archive import Queue
 from rabbitmq_ec2.node.backup.findings import DEFINITION
@@ -14,24 +13,16 @@ from rabbitmq_ec2.operations.backup.target import Target, named
 from rabbitmq_ec2.operations.backup.transfer import Job, QueueState
 
 
-class Consent(Enum):
-    """Which messages the operator has asked for."""
-
-    PREDECESSOR = auto()
-    """A lost cluster's, for the virtual hosts that a new cluster has not restored yet."""
-    IDLE_QUEUES = auto()
-    """`--force`, which also has other purposes, and so must not reach a consumer or double a backlog."""
-    ALL = auto()
-
-
 @dataclass
 class Replay:
-    """The messages of a plan. `running`: the cluster may be serving applications, so caps and pacing apply."""
+    """The messages of a plan."""
 
     backup: Backup
     scope: Scope
-    consent: Consent
+    explicit: bool
+    """The operator asked for them. Otherwise only a new cluster gets them, in virtual hosts not restored before."""
     running: bool
+    """The cluster may be serving applications, so caps and pacing apply."""
     attempt: int = 1
     jobs: list[tuple[Job, int]] = field(default_factory=list)
     """Each with the number of messages that it has yet to go through."""
@@ -67,7 +58,7 @@ class Replay:
         line = f"{'up to ' if job.only else ''}{job.total:,} {'delayed ' if job.only else ''}messages: {named(*queue)}"
         done = state.restores.get(job.key) if isinstance(state, QueueState) else None
         if state is None and queue not in created:
-            if self.consent is Consent.PREDECESSOR or queue[1].startswith("amq."):
+            if not self.explicit or queue[1].startswith("amq."):
                 self.left_out.append(f"{line} (the queue was deleted since, or is server-named)")
             else:
                 at = timestamp(self.backup.time)
@@ -84,18 +75,14 @@ class Replay:
                 self.jobs.append((job, left))
 
     def _is_asked(self, target: Target, vhost: str) -> bool:
-        return self.consent is not Consent.PREDECESSOR or not (self.running or target.was_restored(vhost))
+        return self.explicit or not (self.running or target.was_restored(vhost))
 
     def _objection(self, state: QueueState, *, is_begun: bool, is_pinned: bool) -> str:
         if state.occupied and (state.is_stream or not self.running):
             return "they could push out live messages; delete the queue first, or use --into"
-        if is_begun:
-            return ""
-        # A backup that was still being written can make the same --at select another one the next time.
-        if not is_pinned and any(not key.startswith(str(self.backup)) for key in state.restores):
+        # An --at in the future can select another backup the next time.
+        if not (is_begun or is_pinned) and any(not key.startswith(str(self.backup)) for key in state.restores):
             return f"it was restored from another backup; to add this one too, use --at {timestamp(self.backup.time)}"
-        if self.consent is Consent.IDLE_QUEUES and (state.messages != 0 or state.consumers):
-            return "the queue is in use; --messages restores them anyway, and --definitions-only leaves them out"
         return ""
 
 

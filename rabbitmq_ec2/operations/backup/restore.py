@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from rabbitmq_ec2.operations.backup.plan import Plan, Request
 from rabbitmq_ec2.operations.backup.target import Target, named
-from rabbitmq_ec2.operations.backup.transfer import restore_definitions, restore_messages
+from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions, restore_messages
 from rabbitmq_ec2.settings.efs import Efs
 
 Say = Callable[[str], None]
@@ -40,16 +40,31 @@ def apply(plan: Plan, target: Target, request: Request, mibps: float, say: Say) 
     if (replay := plan.replay) and replay.jobs:
         progress = _progress(say, "messages restored", sum(left for _, left in replay.jobs))
         jobs, pace = [job for job, _ in replay.jobs], mibps if replay.running and mibps else None
+        # Without its route, a delayed message would count as done, and a repetition would skip it.
+        if held := [job for job in jobs if job.only and _lacks_route(plan, job, result.refused)]:
+            result.refused += [f"messages: {_label(job)} (a binding or exchange is missing)" for job in held]
+        jobs = [job for job in jobs if job not in held]
         for outcome in restore_messages(target.broker, jobs, progress, running=replay.running, mibps=pace):
-            queue = named(*outcome.job.queue) + (f", from {named(outcome.job.source[1])}" if outcome.job.only else "")
+            queue = _label(outcome.job)
             if outcome.left:
                 result.refused.append(f"messages: {queue} ({outcome.left:,} are left: {outcome.reason})")
             if outcome.uncertain:
                 result.warnings.append(f"a node failed, so up to {outcome.uncertain:,} messages are twice in {queue}")
+            if outcome.waiting:
+                say(f"{outcome.waiting:,} delayed messages still wait in the cluster, and were not added: {queue}")
     is_partial = request.definitions_only or request.scope.queues or request.scope.into
     if not is_partial and plan.definitions_from.cluster_id != target.cluster_id:
         target.record_restore(request.scope.vhost)
     return result
+
+
+def _label(job: Job) -> str:
+    return named(*job.queue) + (f", from {named(job.source[1])}" if job.only else "")
+
+
+def _lacks_route(plan: Plan, job: Job, refused: list[str]) -> bool:
+    routes = tuple(f"{section}: {named(job.queue[0])} " for section in ("exchanges", "bindings"))
+    return any(line.startswith(routes) for line in plan.incomplete + refused)
 
 
 def _progress(say: Say, what: str, total: int) -> Callable[[int], None]:

@@ -64,8 +64,12 @@ class Scope:
             return False
         if not self.queues:
             return True
-        if finding.kind == DEFINITION:  # all objects of a virtual host, or one; a binding is named with its queue
-            return finding.name.startswith("all ") or any(name in finding.name for name in self.queues)
+        if finding.kind == DEFINITION:  # named as in message_backup_definitions.erl; a binding's destination is last
+            section, _, name = finding.name.partition(": ")
+            return finding.name == "all objects" or any(
+                (section, name) == ("queues", queue) or (section == "bindings" and name.endswith(f" {queue}"))
+                for queue in self.queues
+            )
         return self.has((finding.vhost, finding.name)) or self.feeds((finding.vhost, finding.name))
 
     def is_in(self, definitions: Definitions) -> bool:

@@ -3,7 +3,8 @@
 from typing import Any
 
 from rabbitmq_ec2.node.backup.archive import MESSAGES
-from rabbitmq_ec2.node.cluster.limits import DELAYED
+from rabbitmq_ec2.node.backup.definitions import TABLE
+from rabbitmq_ec2.node.cluster.limits import DELAYED, FILTER
 from rabbitmq_ec2.operations.backup.plan import Plan
 from rabbitmq_ec2.operations.backup.replay import Replay
 from rabbitmq_ec2.operations.backup.scope import Scope, of_vhost
@@ -67,8 +68,18 @@ def plan_lines(plan: Plan, target: Target) -> list[str]:
         "Will not come back:",
         *(f"  {line}" for line in [*plan.incomplete, *plan.left_out, "exclusive and transient queues"]),
         *(f"warning: in the running cluster: {finding}" for finding in target.unreadable),
+        *_about_types(plan),
         *(_about_messages(plan.replay) if plan.replay else []),
         *([plan.hint] if plan.hint else []),
+    ]
+
+
+def _about_types(plan: Plan) -> list[str]:
+    untyped = [one for one in plan.create["bindings"] if one["arguments"] and TABLE not in one]
+    return [
+        f"warning: the backup lacks the AMQP types of its arguments; check the routing: {describe('bindings', one)}"
+        for one in untyped
+        if one["source"] != FILTER
     ]
 
 

@@ -1,5 +1,6 @@
 """The cluster that a restore adds to, and which of a backup's definitions it lacks."""
 
+import base64
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from functools import cache
@@ -9,6 +10,8 @@ import regex  # type: ignore[import-untyped]
 from rabbitmq_ec2.node.backup.archive import Queue
 from rabbitmq_ec2.node.backup.definitions import (
     IDENTITY,
+    RESTORE_API,
+    TABLE,
     Definitions,
     Index,
     Item,
@@ -66,6 +69,7 @@ class Target:
         self.queues = queues_of(definitions)
         self._managed = {user["name"] for user in definitions["users"] if is_managed(user)}
         self._exchange_types = broker.exchange_types()
+        self._keeps_types = broker.has(RESTORE_API)
         self._filled = cache(lambda vhost: filled_queues(broker, vhost))
 
     def vhost(self, name: str) -> Item | None:
@@ -133,6 +137,8 @@ class Target:
     def _obstacle(self, section: str, item: Item) -> str:
         if section == "exchanges" and item["type"] not in self._exchange_types:
             return f"this cluster lacks the exchange type {named(item['type'])}: deploy its plugin"
+        if section == "bindings" and TABLE in item and not (self._keeps_types or _has_only_strings(item)):
+            return "its arguments would change their types: deploy this release with the plugin's backup part"
         if section in ("policies", "parameters") and any(one.vhost == item["vhost"] for one in self.unreadable):
             return "it could overwrite a live one, because the virtual host cannot be listed completely"
         if section != "policies" and item.get("component") != "operator_policy":
@@ -151,6 +157,15 @@ class Target:
 def moves_messages(item: Item) -> bool:
     """Whether a definition is a shovel or a federation upstream."""
     return item.get("component") in ("shovel", "federation-upstream")
+
+
+def _has_only_strings(item: Item) -> bool:
+    """Whether its field table is what RabbitMQ makes of its JSON arguments. Each field is a name, S and a text."""
+    table, fields = base64.b64decode(item[TABLE]), []
+    for name, value in item["arguments"].items():
+        key, text = name.encode(), str(value).encode()
+        fields.append(len(key).to_bytes(2)[1:] + key + b"S" + len(text).to_bytes(4) + text)
+    return len(table) == sum(map(len, fields)) and all(one in table for one in fields)
 
 
 def _may_match(pattern: str, name: str) -> bool:

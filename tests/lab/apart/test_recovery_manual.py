@@ -193,7 +193,17 @@ def test_lost_file_system(site):
     assert site.lab.deployment.parameter("outbox-table") == outbox
 
 
+def test_deleted_stacks(site):
+    site.back_up()
+    with site.channel() as channel:
+        publish(channel, "after the backup", MESSAGES)
+    site.follow("Lost file system", only=(1, 3, 4))
+    site.follow("Deleted stacks")
+    assert site.take() == site.take("after the backup") == ALL
+
+
 def test_lost_bucket(site):
+    """The cluster has an adopted file system by now."""
     site.back_up()
     site.run("lab", "vault-jobs")
     site.lose_file_system()
@@ -207,12 +217,3 @@ def test_lost_bucket(site):
         s3.delete_bucket(Bucket=name)
     assert "restore complete" in site.follow("Lost bucket or Region")
     assert (site.is_bound(), site.take()) == (True, ALL)
-
-
-def test_deleted_stacks(site):
-    site.back_up()
-    with site.channel() as channel:
-        publish(channel, "after the backup", MESSAGES)
-    site.follow("Lost file system", only=(1, 3, 4))
-    site.follow("Deleted stacks")
-    assert site.take() == site.take("after the backup") == ALL

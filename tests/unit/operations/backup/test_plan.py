@@ -1,6 +1,7 @@
 """What `restore` plans, says and exits with. Backups are taken by a node's code; the broker is a fake."""
 
 import json
+from base64 import b64encode
 from datetime import timedelta
 from types import SimpleNamespace
 from urllib.parse import parse_qs
@@ -13,7 +14,7 @@ from rabbitmq_ec2.node.backup.archive import MESSAGES
 from rabbitmq_ec2.node.backup.definitions import DEFINITIONS_API, RESTORE_API
 from rabbitmq_ec2.node.errors import Rejected, Unreachable
 from rabbitmq_ec2.operations.backup import commands, plan, target
-from rabbitmq_ec2.operations.backup.stored import timestamp
+from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
 from rabbitmq_ec2.operations.backup.target import Target
 from rabbitmq_ec2.settings.load import load_environment
 from tests.releases import PROJECT
@@ -28,6 +29,7 @@ class Plugin:
 
     def __init__(self, cluster):
         self.cluster, self.states, self.requests, self.full, self.silent = cluster, {}, [], set(), set()
+        self.refused = set()
         self.exchange_types = lambda: ["direct", "x-delayed-message"]
 
     def state(self, vhost, name):
@@ -57,6 +59,8 @@ class Plugin:
 
     def change(self, method, path, body, timeout=0):
         if path == DEFINITIONS_API:
+            if self.refused & body.keys():
+                raise Rejected("POST: HTTP 400: refused")
             for section, items in body.items():
                 self.cluster.definitions[section] = self.cluster.definitions[section] + items
         elif path.startswith(RESTORE_API):
@@ -123,7 +127,6 @@ def at(cluster):
         (ONE_QUEUE, [ORDERS]),
         ((*ONE_QUEUE, "--queue=invoices"), [ORDERS, INVOICES]),
         ((SHOP, "--messages"), [ORDERS, INVOICES]),
-        ((SHOP, "--force"), [ORDERS, INVOICES]),
         (("--messages",), [ORDERS, INVOICES, OTHER]),
     ],
 )
@@ -150,15 +153,13 @@ def test_force_replays_nothing_in_the_whole_cluster(restore, broker, at):
     assert (restore("--force", at, "--yes").code, broker.requests) == (0, [])
 
 
-@pytest.mark.parametrize("use", [{"consumers": 1}, {"messages": 1}, {"messages": None}])
-def test_force_alone_reaches_no_queue_that_is_in_use(restore, broker, at, use):
-    broker.state(*INVOICES).update(use)
+def test_force_for_a_purged_queue_fails_and_names_the_flag(restore, broker, at):
     done = restore(SHOP, "--force", at, "--yes")
-    assert (done.code, done.messages) == (4, TWO_ORDERS)
-    assert "shop invoices (the queue is in use; --messages" in done.incomplete[0]
+    assert (done.code, broker.requests) == (4, [])
+    assert "add --messages" in done.incomplete[0]
 
 
-def test_deleted_users_and_shovels_need_force_which_then_replays_nothing(cluster, restore):
+def test_deleted_users_and_shovels_need_force_which_then_replays_nothing(cluster, restore, broker):
     deleted = {
         "users": [{"name": "former", "tags": ["administrator"]}],
         "parameters": [{"vhost": "shop", "component": "shovel", "name": "drain"}],
@@ -171,6 +172,39 @@ def test_deleted_users_and_shovels_need_force_which_then_replays_nothing(cluster
     done = restore(SHOP, at, "--force", "--yes")
     assert (done.code, done.messages) == (0, [])
     assert {name: cluster.definitions[name] for name in deleted} == deleted
+    restore(SHOP, at, "--force", "--yes")
+    assert broker.requests == []
+
+
+def test_a_backup_that_was_still_running_at_the_accident_is_used_only_by_its_exact_time(
+    cluster, restore, at, monkeypatch
+):
+    monkeypatch.setattr(Backup, "finished", property(lambda backup: backup.time + timedelta(seconds=60)))
+    cluster.clock.sleep(3600)
+    overlapping = back_up(cluster)
+    done = restore(*ONE_QUEUE, f"--at={timestamp(cluster.clock.now() + timedelta(seconds=30))}")
+    assert f"--at={done.messages_from['time']}" == at
+    assert "still being taken" in done.said
+    assert f"--at={restore(*ONE_QUEUE, overlapping).messages_from['time']}" == overlapping
+
+
+@pytest.mark.parametrize(
+    ("table", "created", "warned"),
+    [(b"\1aS\0\0\0\1b", True, False), (b"\1ax\0\0\0\1b", False, False), (None, True, True)],
+)
+def test_a_binding_never_loses_its_types_silently(cluster, restore, broker, table, created, warned):
+    binding = {"vhost": "shop", "source": "amq.headers", "destination_type": "queue", "destination": "orders"}
+    binding |= {"routing_key": "", "arguments": {"a": "b"}} | ({"table": b64encode(table).decode()} if table else {})
+    cluster.definitions["bindings"] = [binding]
+    cluster.back_up()
+    cluster.definitions["bindings"] = []
+    broker.has, broker.get = cluster.has, cluster.get  # without the plugin
+    done = restore(SHOP)
+    assert (bool(done.definitions), not done.incomplete, "lacks the AMQP types" in done.said) == (
+        created,
+        created,
+        warned,
+    )
 
 
 def test_a_second_accident_needs_a_new_attempt_or_the_exact_time_of_another_backup(cluster, restore, broker, at):
@@ -204,6 +238,8 @@ def test_a_full_queue_fails_the_restore_stops_no_other_and_resumes(restore, brok
         ({"kind": "messages", "name": "amq.delayed.later"}, ["all", "vhost", "queue"]),
         ({"kind": "definition", "name": "all objects"}, ["all", "vhost", "queue", "definitions"]),
         ({"kind": "messages", "name": "orders", "vhost": "/"}, ["all"]),
+        ({"kind": "definition", "name": "bindings: x orders"}, ["all", "vhost", "queue", "definitions"]),
+        ({"kind": "definition", "name": "bindings: orders orders-eu"}, ["all", "vhost", "definitions"]),
         ({"kind": "held-back", "name": "orders"}, []),
     ],
 )
@@ -232,8 +268,13 @@ def test_a_deleted_queue_returns_with_its_bindings_and_its_delayed_messages(clus
     back_up(cluster, ORDERS, ("shop", "amq.delayed.later"))
     cluster.definitions |= {"queues": [queue("new")], "bindings": []}
     cluster.back_up()
-    done = restore(*ONE_QUEUE, f"--at={timestamp(cluster.clock.now())}", "--yes")
+    command = (*ONE_QUEUE, f"--at={timestamp(cluster.clock.now())}", "--yes")
+    broker.refused = {"bindings"}
+    done = restore(*command)
     assert done.definitions == ["queues: shop orders", "bindings: shop later queue orders"]
+    assert (done.code, broker.depths()) == (4, {ORDERS: 2})
+    broker.refused = set()
+    done = restore(*command)
     assert done.delayed_messages == [{"vhost": "shop", "queue": "orders", "exchange": "later", "at_most": 2}]
     assert (done.code, broker.depths()) == (0, {ORDERS: 4})
 
