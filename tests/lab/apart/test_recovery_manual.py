@@ -10,6 +10,7 @@ import ssl
 import sys
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from typing import get_args
 from urllib.parse import urlsplit
 
 import pika
@@ -20,7 +21,7 @@ from rabbitmq_ec2.node.backup.state import CLUSTER_TAG
 from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.trust import CA_BUNDLE
-from rabbitmq_ec2.settings.environment import EMULATED_ACCOUNT
+from rabbitmq_ec2.settings.environment import EMULATED_ACCOUNT, StackKind
 from tests.lab.amqp_client import consume, publish
 from tests.lab.apart.checkouts import deployed
 from tests.lab.deployed import PROJECT
@@ -108,7 +109,7 @@ class Site:
 
     def assert_protected(self):
         aws, cluster = self.lab.deployment.aws, self.lab.environment.cluster_name
-        for kind in ("network", "storage", "cluster", "access", "observability", "messaging"):
+        for kind in get_args(StackKind):
             [stack] = aws.cloudformation.describe_stacks(StackName=f"{cluster}-{kind}")["Stacks"]
             assert stack["EnableTerminationProtection"], kind
         first, second = aws.load_balancing.describe_load_balancers()["LoadBalancers"]
