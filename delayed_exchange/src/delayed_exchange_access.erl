@@ -8,7 +8,7 @@
 -export([user_login_authorization/2, check_vhost_access/3, check_resource_access/4, check_topic_access/4,
          update_state/2, expiry_timestamp/1]).
 
-%% Milliseconds for which a publisher is not asked again whether it has topic permissions: asking calls the metadata store.
+%% Milliseconds for which a publisher keeps the answers of the metadata store, which all virtual hosts share.
 -define(CACHED, 1000).
 
 register() -> change_backends(fun chained/1).
@@ -49,22 +49,22 @@ check_binding(#binding{source = XName, key = Key}) ->
     end.
 
 %% For a message to a delayed topic exchange, with the context of a message interceptor.
-check_publish(XName, Keys, #{username := Username} = Context) ->
-    Refusals = [Refusal || has_topic_permissions(Username, XName), Key <- Keys,
-                           {error, _} = Refusal <- [check_topic(XName, write, Key, Context)]],
+check_publish(#resource{virtual_host = VHost, name = Name} = XName, Keys, #{username := Username} = Context) ->
+    Refusals = [Refusal
+                || cached(XName, fun() -> rabbit_db_user:get_topic_permissions(Username, VHost, Name) end) =/= undefined,
+                   Key <- Keys, {error, _} = Refusal <- [cached({XName, Key}, fun() -> check_topic(XName, write, Key, Context) end)]],
     hd(Refusals ++ [ok]).
 
-has_topic_permissions(Username, #resource{virtual_host = VHost, name = Name} = XName) ->
+cached(Key, Ask) ->
     Now = erlang:monotonic_time(millisecond),
-    case get({?MODULE, unrestricted}) of
-        {Until, #{XName := _}} when Now < Until -> false;
-        Cache ->
-            rabbit_db_user:get_topic_permissions(Username, VHost, Name) =/= undefined orelse
-                begin put({?MODULE, unrestricted}, remember(XName, Now, Cache)), false end
+    {Until, Answers} = case get({?MODULE, cache}) of
+                           {Valid, _} = Cache when Now < Valid -> Cache;
+                           _ -> {Now + ?CACHED, #{}}
+                       end,
+    case Answers of
+        #{Key := Answer} -> Answer;
+        _ -> Answer = Ask(), put({?MODULE, cache}, {Until, Answers#{Key => Answer}}), Answer
     end.
-
-remember(XName, Now, {Until, Names}) when Now < Until -> {Until, Names#{XName => true}};
-remember(XName, Now, _) -> {Now + ?CACHED, #{XName => true}}.
 
 check_topic(#resource{virtual_host = VHost} = XName, Permission, Key, #{username := Username} = Context) ->
     Variables = #{atom_to_binary(Name) => Value
