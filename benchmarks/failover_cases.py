@@ -3,9 +3,9 @@
 import os
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -29,6 +29,7 @@ from rabbitmq_ec2.replacement.driver import POLL_SECONDS, Driver
 STRESS_SECONDS = 60
 DECLARE_AFTER_SECONDS = 10
 RESTART_QUEUES = 200
+REJOIN_SECONDS = 20
 REPAIR_SECONDS = 110
 """The plugin repairs a queue after 80 to 90 s."""
 
@@ -144,28 +145,25 @@ def restart(bench: Bench) -> None:
 
 
 def interrupted_declarations(bench: Bench) -> None:
-    """Counts the queues that stay incomplete after their node lost power while it declared them."""
+    """Counts the queues that stay incomplete after they were declared at the start of a short partition."""
     cluster, prefix = bench.cluster, f"interrupted-{time.time():.0f}"
-    lost, broker = cluster.names[0], broker_of(cluster.deployment)
+    isolated, survivor, _third = cluster.environment.nodes
+    zone, broker = isolated.availability_zone, broker_of(cluster.deployment)
 
     def declare(client: int, connection: pika.BlockingConnection) -> None:
-        with suppress(pika.exceptions.AMQPError):
-            channel = connection.channel()
-            for number in range(100):
-                channel.queue_declare(f"{prefix}-{client}-{number}", durable=True)
+        with suppress(pika.exceptions.AMQPError), connection:
+            arguments = {"x-queue-leader-locator": "client-local"}
+            connection.channel().queue_declare(f"{prefix}-{client}", durable=True, arguments=arguments)
 
     def incomplete() -> int:
         members = broker.quorum_statuses().values()
         return sum(sorted(one["Raft State"] for one in its) != ["follower", "follower", "leader"] for its in members)
 
-    instance = cluster.instances()[lost]
-    for client, connection in enumerate([bench.connect(lost) for _ in range(8)]):
-        threading.Thread(target=declare, args=(client, connection), daemon=True).start()
-    time.sleep(2)
-    bench.cut_power([lost])
-    cluster.wait_replaced(lost, instance)
-    cluster.wait_serving(lost)
-    bench.switch_helpers()
+    connections = [bench.connect(survivor.name) for _ in range(8)]
+    with cluster.lab.temporary_fault("cut", zone, undo=("heal", zone)), ThreadPoolExecutor(8) as threads:
+        list(threads.map(declare, range(8), connections))
+    cluster.wait_serving(isolated.name)
+    time.sleep(REJOIN_SECONDS)
     deadline = time.monotonic() + REPAIR_SECONDS
     bench.results["incomplete at first"] = incomplete()
     while incomplete() and time.monotonic() < deadline:

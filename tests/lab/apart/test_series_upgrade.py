@@ -126,7 +126,7 @@ def test_the_upgrade_waits_for_khepri(site):
     site.save(site.new)
     assert "feature flags are not enabled: khepri_db" in site.deploy(site.new, succeeds=False)
     assert [node.instance_id for node in read_nodes(lab.deployment)] == [node.instance_id for node in nodes]
-    lab.host(nodes[0].instance_id).run(["rabbitmqctl", "enable_feature_flag", "all"])
+    lab.host(nodes[0].instance_id).run(["rabbitmqctl", "enable_feature_flag", "all"], 300)
 
 
 def test_a_failure_at_the_second_node_never_starts_the_older_series_on_its_data(site):
