@@ -3,7 +3,7 @@
 %% queue gets an exemption: a copy of the cluster's policy with its own value.
 -module(quorum_compat_overflow).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([prepare/3, prepare_stream/3, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
+-export([prepare/3, prepare_stream/2, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
 
 -record(kind, {type, prefix, default, apply_to}).
 -define(DROP_HEAD, #kind{type = rabbit_quorum_queue, prefix = <<"drop-head:">>, default = <<"quorum-queues">>,
@@ -15,21 +15,23 @@
 
 %% Called before a client creates a quorum queue, so that the first message is already handled as asked. Also removes
 %% the exemption of a deleted queue with the same name.
-prepare(#resource{virtual_host = VHost} = QName, Args, User) ->
+prepare(#resource{virtual_host = VHost} = QName, Args, _User) ->
     maybe
         true ?= drops_head(Args) orelse rabbit_policy:lookup_op(VHost, policy_name(?DROP_HEAD, QName)) =/= not_found,
-        rabbit_access_control:check_resource_access(User, QName, configure, #{}),
+        false ?= rabbit_vhost_limit:is_over_queue_limit(VHost), % else RabbitMQ is about to refuse it
         too_many ?= update(?DROP_HEAD, planned(?DROP_HEAD, QName, Args), rabbit_policy:list_op(VHost)),
         rabbit_misc:precondition_failed("the virtual host already has ~b queues with x-overflow drop-head; ask an "
                                         "administrator for an operator policy that covers them", [?MAX])
     end.
 
 %% The same for a stream. One that gets no exemption only keeps more than it asked for, so it is not refused.
-prepare_stream(#resource{virtual_host = VHost} = QName, Args, User) ->
-    rabbit_access_control:check_resource_access(User, QName, configure, #{}),
-    Q = planned(?STREAM, QName, Args),
-    update(?STREAM, Q, rabbit_policy:list_op(VHost)),
-    quorum_compat_stream:prepare(Q).
+prepare_stream(#resource{virtual_host = VHost} = QName, Args) ->
+    maybe
+        false ?= rabbit_vhost_limit:is_over_queue_limit(VHost),
+        Q = planned(?STREAM, QName, Args),
+        update(?STREAM, Q, rabbit_policy:list_op(VHost)),
+        quorum_compat_stream:prepare(Q)
+    end.
 
 planned(#kind{type = Type}, #resource{virtual_host = VHost} = QName, Args) ->
     rabbit_policy:set(amqqueue:new(QName, none, true, false, none, Args, VHost, #{}, Type)).

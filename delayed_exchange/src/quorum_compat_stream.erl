@@ -15,14 +15,16 @@
 %% Bytes: RabbitMQ's default, and the least that is chosen here. Each segment is two files on EFS.
 -define(DEFAULT_SEGMENT, 500_000_000).
 -define(MIN_SEGMENT, 100_000).
+%% Temporary policies in one virtual host. Further streams get their size from the sweep.
+-define(MAX_TEMPORARY, 50).
 -define(TIMEOUT, 5000).
 
-%% For each queue.declare of AMQP 0-9-1, before RabbitMQ handles it.
+%% For each queue.declare of an authorized AMQP 0-9-1 client, before RabbitMQ handles it.
 declared(#'queue.declare'{passive = false, durable = true, exclusive = false, auto_delete = false, arguments = Args},
-         #resource{virtual_host = VHost, name = <<_, _/binary>>} = QName, User) ->
+         #resource{virtual_host = VHost, name = <<_, _/binary>>} = QName, _User) ->
     Complete = rabbit_amqqueue:augment_declare_args(VHost, true, false, false, Args),
     rabbit_misc:table_lookup(Complete, <<"x-queue-type">>) =:= {longstr, <<"stream">>} andalso
-        not rabbit_amqqueue:exists(QName) andalso quorum_compat_overflow:prepare_stream(QName, Args, User);
+        not rabbit_amqqueue:exists(QName) andalso quorum_compat_overflow:prepare_stream(QName, Args);
 declared(_, _, _) -> false.
 
 %% No limit or one. As in plain RabbitMQ, a regular policy replaces the argument.
@@ -44,14 +46,17 @@ prepare(Q0) ->
     [rabbit_policy:set(VHost, Temporary, quorum_compat_overflow:pattern(Name),
                        lists:keystore(?SEGMENT, 1, proplists:get_value(definition, Policy, []), {?SEGMENT, Size}),
                        proplists:get_value(priority, Policy, 0) + 1, <<"streams">>, ?INTERNAL_USER)
-     || {Asked, Limit} <- sizes(Q), Size <- [segment(Asked, Limit)], Size =/= Asked].
+     || {Asked, Limit} <- sizes(Q), Size <- [segment(Asked, Limit)], Size =/= Asked,
+        length(temporary(rabbit_policy:list(VHost))) < ?MAX_TEMPORARY].
 
 %% Takes and returns those seen once, whose stream may be just about to be created.
 remove_temporary(Seen) ->
-    Found = [{proplists:get_value(vhost, P), Name}
-             || P <- rabbit_policy:list(), <<?TEMPORARY, _/binary>> = Name <- [proplists:get_value(name, P)]],
+    Found = temporary(rabbit_policy:list()),
     [rabbit_policy:delete(VHost, Name, ?INTERNAL_USER) || {VHost, Name} = Key <- Found, lists:member(Key, Seen)],
     Found -- Seen.
+
+temporary(Policies) ->
+    [{proplists:get_value(vhost, P), Name} || P <- Policies, <<?TEMPORARY, _/binary>> = Name <- [proplists:get_value(name, P)]].
 
 %% Whether the limit may be enforced. Earlier releases let a stream outgrow it, and consumers may rely on what it holds.
 %% Such a stream stays as it is until it fits, or until an administrator creates its exemption.

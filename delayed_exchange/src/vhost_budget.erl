@@ -21,8 +21,10 @@
 %% Milliseconds between two sums, and for which a peer's report counts. By then a lost peer's queues have new leaders.
 -define(EVERY, 2000).
 -define(RECENT, 20000).
-%% Queues with consumers stay open while together they hold at most this share of the budget.
+%% Queues with consumers stay open while together they hold at most this share of the budget, and all queues at most this
+%% multiple of it. Without the ceiling, a consumer could move any amount from an open queue into one that nobody drains.
 -define(RESERVE, 0.1).
+-define(CEILING, 2).
 %% Deliveries that one channel can save up: the most that a quorum queue sends without a prefetch limit.
 -define(MAX_CREDIT, 2000).
 %% messaging/pika_publisher.py recognizes this text. The name comes last, because AMQP cuts a reply at 255 bytes.
@@ -123,9 +125,10 @@ led_queues(Budgets) ->
 
 %% `within`, or {over, Open}: the smallest queues with consumers. Replies and the later stages of a pipeline go there.
 verdict(Budget, Queues) ->
-    case lists:sum([Bytes || {_, {Bytes, _}} <- Queues]) > Budget of
-        true -> {over, fitting(lists:sort([{Bytes, QName} || {QName, {Bytes, true}} <- Queues]), Budget * ?RESERVE)};
-        false -> within
+    case lists:sum([Bytes || {_, {Bytes, _}} <- Queues]) of
+        Sum when Sum =< Budget -> within;
+        Sum when Sum > Budget * ?CEILING -> {over, []};
+        _ -> {over, fitting(lists:sort([{Bytes, QName} || {QName, {Bytes, true}} <- Queues]), Budget * ?RESERVE)}
     end.
 
 fitting([{Bytes, QName} | Rest], Room) when Bytes =< Room -> [QName | fitting(Rest, Room - Bytes)];

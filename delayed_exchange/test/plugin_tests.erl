@@ -126,7 +126,8 @@ a_segment_is_at_most_half_of_the_limit_and_never_larger_than_asked_test_() ->
 over_a_budget_only_the_smallest_consumed_queues_stay_open_test() ->
     Queues = [{idle, {0, false}}, {backlog, {990, true}}, {replies, {0, true}}, {a, {60, true}}, {b, {50, true}}],
     ?assertEqual(within, vhost_budget:verdict(1100, Queues)),
-    ?assertEqual({over, [replies, b]}, vhost_budget:verdict(1000, Queues)).
+    ?assertEqual({over, [replies, b]}, vhost_budget:verdict(1000, Queues)),
+    ?assertEqual([{over, [replies, b]}, {over, []}], [vhost_budget:verdict(Budget, Queues) || Budget <- [550, 549]]).
 
 %% ---- Parts ----
 

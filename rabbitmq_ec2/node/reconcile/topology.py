@@ -70,10 +70,16 @@ class Topology:
     def apply(self, run: Run, *kinds: str) -> None:
         """Create or correct the objects of these kinds, in this order."""
         for kind in kinds:
+            # A policy NAME is narrowed to quorum queues only once each NAME:TYPE covers the others (declarations.py).
+            waiting = set()
             for key, body in self.wanted.items():
                 if key.kind == kind and key not in self._unlisted and not self._matches(key, body):
-                    with run.attempt(vhost=key.vhost):
-                        self._put(run, key, body)
+                    known = len(run.problems)
+                    if key not in waiting:
+                        with run.attempt(vhost=key.vhost):
+                            self._put(run, key, body)
+                    if len(run.problems) > known:
+                        waiting.add(Key("policies", key.vhost, key.name.rpartition(":")[0]))
 
     def remove(self, run: Run) -> None:
         """Delete the policies, limits and bindings that a declared virtual host no longer lists."""

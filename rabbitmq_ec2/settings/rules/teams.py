@@ -8,6 +8,7 @@ from rabbitmq_ec2.node.cluster.rotation import SHARED_KEYS, USERS, other_name
 from rabbitmq_ec2.settings.declarations import declarations
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import Path, Violation
+from rabbitmq_ec2.settings.teams import Arguments
 
 MAX_VIRTUAL_HOSTS = 200
 """Each has three quorum queues, and a deployment has nine minutes to create them."""
@@ -20,6 +21,11 @@ MAX_PACKED_BYTES = 100_000
 
 MAX_NAME_BYTES = 255
 """An AMQP short string."""
+
+MAX_MILLISECONDS = 200 * 365 * 86_400_000
+"""Erlang's timers end about 292 years after the broker has started."""
+
+_TIMERS = {"message-ttl", "consumer-timeout", "delayed-retry-min", "delayed-retry-max"}
 
 RESERVED_USERS = {*USERS, *(other_name(user, user) for user in USERS), "guest", "all"}
 RESERVED_USERS |= {name.replace("_", "-") for name in SHARED_KEYS}  # `rotate` takes these names too
@@ -98,6 +104,20 @@ def declarations_fit(environment: Environment) -> Iterator[Violation]:
         )
 
 
+def times_fit_a_timer(environment: Environment) -> Iterator[Violation]:
+    """RabbitMQ accepts a longer time, and the quorum queue then crashes whenever it starts that timer."""
+    for name, vhost in environment.virtual_hosts.items():
+        places: dict[Path, Arguments] = {("policies", n, "definition"): p.definition for n, p in vhost.policies.items()}
+        places |= {
+            ("definitions", "queues", i, "arguments"): q.arguments for i, q in enumerate(vhost.definitions.queues)
+        }
+        for place, values in places.items():
+            for key, value in values.items():
+                if key.removeprefix("x-") in _TIMERS and isinstance(value, int) and value > MAX_MILLISECONDS:
+                    path = ("virtual_hosts", name, *place, key)
+                    yield Violation(path, "more than 200 years, which can crash a queue", "Lower or remove it.")
+
+
 def budgets_have_the_plugin(environment: Environment) -> Iterator[Violation]:
     """Without the project's plugin, a budget would be ignored."""
     places: dict[Path, int | None] = {("virtual_host_limits",): environment.virtual_host_limits.max_bytes}
@@ -112,5 +132,6 @@ TEAM_RULES = (
     users_name_declared_virtual_hosts,
     definitions_are_unambiguous,
     declarations_fit,
+    times_fit_a_timer,
     budgets_have_the_plugin,
 )

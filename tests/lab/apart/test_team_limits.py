@@ -145,6 +145,22 @@ def test_a_regular_policy_replaces_the_argument_and_keeps_its_other_keys(brokers
     assert names(brokers, "policies", "raised") | names(brokers, "operator-policies", "raised") == set()
 
 
+def test_refused_declarations_leave_a_bounded_number_of_policies(brokers):
+    def refuse(count, arguments):
+        for number in range(count):
+            with brokers.channel(vhost="churn") as channel, pytest.raises(ChannelClosedByBroker):
+                declare(channel, f"s{number}", STREAM | {"x-max-length-bytes": 10**6} | arguments)
+
+    deploy(brokers, "churn", max_queues=0)
+    refuse(1, {})
+    assert names(brokers, "policies", "churn") | names(brokers, "operator-policies", "churn") == set()
+    deploy(brokers, "churn", max_queues=1)
+    refuse(55, {"x-max-age": "never"})
+    assert 0 < len(names(brokers, "policies", "churn")) <= 50
+    sweep(brokers)
+    assert names(brokers, "policies", "churn") | names(brokers, "operator-policies", "churn") == set()
+
+
 # -- Declared policies --
 
 

@@ -201,3 +201,18 @@ def test_a_server_error_in_an_unchanged_virtual_host_fails_the_task_but_no_deplo
     with pytest.raises(NotYet, match="virtual host shop"):
         cluster.agent()
     assert cluster.agent() is False
+
+
+def test_a_policy_is_not_narrowed_before_its_other_parts_exist(cluster):
+    wide = {**POLICY, "apply-to": "queues"}
+    assert cluster.deploy("orders", shop=replace(SHOP, policies={"p": wide})) == []
+    parts = {"p": {**wide, "apply-to": "quorum_queues"}, "p:streams": {**wide, "apply-to": "streams"}}
+    cluster.failing["policies/shop/p%3Astreams"] = 500
+    cluster.deploy("orders", shop=replace(SHOP, policies=parts))
+    assert cluster.objects["policies/shop/p"]["apply-to"] == "queues"
+    cluster.failing.clear()
+    cluster.passes()
+    assert [one for one in cluster.changes if one.startswith("PUT policies/shop/p")] == [
+        "PUT policies/shop/p%3Astreams",
+        "PUT policies/shop/p",
+    ]

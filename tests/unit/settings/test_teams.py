@@ -155,6 +155,8 @@ def test_inheriting_dead_lettering_changes_nothing_else(declare, target, definit
         (team("queues: {max_length: 1}"), "below the minimum"),
         (team("policies: {quorum-queues: {pattern: x, definition: {a: 1}}}"), "reserves"),
         (team("policies: {p: {pattern: x, definition: {a: }}}"), "not a string"),
+        (team(f"policies: {{p: {{pattern: x, definition: {{message-ttl: {2**63 - 1}}}}}}}"), "200 years"),
+        (team(f"definitions: {{queues: [{{name: a, arguments: {{x-consumer-timeout: {10**13}}}}}]}}"), "200 years"),
         (team("definitions: {queues: [{name: dead-letter}]}"), "reserves"),
         (team("definitions: {queues: [{name: a}, {name: a}]}"), "declared twice"),
         (team("definitions: {queues: [{name: a, vhost: other}]}"), "listed under shop"),
