@@ -21,6 +21,7 @@ from rabbitmq_ec2.operations.drill.faults.loss import (
     lose_overlapping,
     lose_queue_leader,
 )
+from rabbitmq_ec2.operations.drill.faults.noisy_team import noisy_team
 from rabbitmq_ec2.operations.drill.faults.outage import (
     alarm_memory,
     freeze,
@@ -139,6 +140,15 @@ DRILLS: Sequence[Drill] = (
         "overdue delayed messages pile up behind a full queue",
         "the publisher gets nacks; other clients keep 90% of their throughput",
         fill_delayed_exchange(70),
+        min_rate=0.9,
+    ),
+    Drill(
+        "noisy-team",
+        "one team floods many queues, and churns queues and connections",
+        "only it is refused; another team keeps 90% of its rate, with a gap of at most 2 s",
+        noisy_team,
+        max_gap=2,
+        max_balanced_gap=2,
         min_rate=0.9,
     ),
     Drill("links-cut", "a node cut off from the two others only, for 60 s", HEALS, partition(60, links_only=True)),

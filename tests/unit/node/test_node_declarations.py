@@ -179,7 +179,7 @@ def test_a_default_cap_that_cannot_be_set_in_an_undeclared_virtual_host_fails_th
     assert "long holds 5000 messages" in cluster.passes()[0]
 
 
-@pytest.mark.parametrize("listing", ["queues", "operator-policies", "users"])
+@pytest.mark.parametrize("listing", ["queues", "whoami", "users"])
 def test_a_listing_that_fails_stops_nothing_else_and_ends_the_deployment_with_its_name(cluster, listing):
     cluster.failing[listing] = 500
     cluster.request("PUT", "vhosts/new", {})
@@ -187,7 +187,7 @@ def test_a_listing_that_fails_stops_nothing_else_and_ends_the_deployment_with_it
         cluster.deploy("orders", "more", shop=replace(SHOP, queues={"work": {"type": "quorum", "arguments": {}}}))
         is None
     )
-    done = {"queues": "queues/shop/work", "operator-policies": "operator-policies/new/streams", "users": "users/more"}
+    done = {"queues": "queues/shop/work", "whoami": "operator-policies/new/streams", "users": "users/more"}
     assert {kind for kind, path in done.items() if path not in cluster.objects} == {listing}
     [problem] = cluster.passes(4)
     assert f"GET /api/{listing}" in problem
