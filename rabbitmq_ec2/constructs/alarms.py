@@ -307,6 +307,11 @@ def _reserves(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]
             spare_minutes=LEADER_CHANGE_MINUTES,
         ),
         alarms.on(
+            "crashed-queues",
+            "Quorum queues of one virtual host have crashed and are unavailable.",
+            measures.cluster(names.CRASHED), ">", 0, minutes=5, no_data=SILENCE_IS_FINE,
+        ),
+        alarms.on(
             "many-queues",
             "The cluster has so many queues that recovery from a node loss is at risk.",
             measures.cluster(names.QUEUES, "Sum"), ">", measures.environment.queue_alarm_threshold,

@@ -6,7 +6,7 @@ would lead every queue until the next boot.
 
 from __future__ import annotations
 
-from rabbitmq_ec2.node.cluster.whole import CatchUp, incomplete_queues, missing_nodes, uneven_leaders
+from rabbitmq_ec2.node.cluster.whole import CatchUp, missing_nodes, short_of_members, uneven_leaders
 from rabbitmq_ec2.node.errors import ServerError, Unreachable
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.clock import Steady
@@ -47,7 +47,7 @@ class SpreadLeaders:
             is_uneven = uneven_leaders(queues, len(nodes)) is not None
             if not is_uneven:
                 self._in_order_at = now
-            if not self._uneven.note(is_uneven and not incomplete_queues(queues, len(nodes))):
+            if not self._uneven.note(is_uneven and not short_of_members(broker, queues, len(nodes))):
                 return
             # A node that is being replaced ends with a rebalance of its own.
             if self._host.lock.read() or self._catch_up.behind(broker, queues):

@@ -152,17 +152,17 @@ class Broker:
         queues = [_quorum_queue(item) for item in found if item.get("type") == "quorum"]
         return queues, [_quorum_queue(item) for item in found if item.get("type") == "stream"]
 
-    def without_leader(self, member: str, *, all_run: bool) -> list[str]:
+    def without_leader(self, member: str, *, all_run: bool, but: Collection[tuple[str, str]] = ()) -> list[str]:
         """The names of the quorum queues that nobody leads, as far as this broker, `member`, can tell.
 
         The metadata store goes on naming a leader whose process has ended while its node runs. Only the node that it
         names knows better: the others may never have heard of a leader. RabbitMQ before 4.1 cannot be asked at all.
         While all nodes run (`all_run`), the long list of all queues says nothing more, and is not asked for.
         """
-        ended = self._failing(WITHOUT_LEADER)
+        ended = self._failing(WITHOUT_LEADER).difference(but)
         if all_run and not ended:
             return []
-        queues = self.quorum_queues()
+        queues = [queue for queue in self.quorum_queues() if (queue.vhost, queue.name) not in but]
         return sorted(q.name for q in queues if not q.leader or (q.leader == member and (q.vhost, q.name) in ended))
 
     def without_member(self, but: Collection[tuple[str, str]] = ()) -> list[str]:

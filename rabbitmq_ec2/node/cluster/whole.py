@@ -99,14 +99,15 @@ def crashed_queues(statuses: Mapping[tuple[str, str], Sequence[Mapping[str, Any]
     """Queues that have no majority because their processes have ended on running nodes. Nothing waits for them.
 
     One argument is enough for that, such as an `x-consumer-timeout` of 2^63 - 1. Such a queue does not come back, and
-    a node that leaves takes its files along. If all queues have crashed, the nodes are at fault and none is excused.
+    a node that leaves keeps its files. If it has happened in several virtual hosts, or to half of all queues, the
+    nodes or their storage may be at fault, and none is excused.
     """
     found = {
         key
         for key, members in statuses.items()
         if members and 2 * sum(member.get("Raft State") == "noproc" for member in members) >= len(members)
     }
-    return found if len(found) < len(statuses) else set()
+    return found if len({vhost for vhost, _ in found}) == 1 and 2 * len(found) < len(statuses) else set()
 
 
 class CatchUp:

@@ -11,7 +11,7 @@ from rabbitmq_ec2.node.cluster.declarations import Declarations
 from rabbitmq_ec2.node.cluster.limits import DELAYED, HOLDING_QUEUES
 from rabbitmq_ec2.node.cluster.report import QueueReport
 from rabbitmq_ec2.node.cluster.table import record
-from rabbitmq_ec2.node.cluster.whole import missing_nodes
+from rabbitmq_ec2.node.cluster.whole import crashed_queues, missing_nodes
 from rabbitmq_ec2.node.errors import NotYet, Unreachable
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.aws import AwsError
@@ -89,6 +89,11 @@ class CommonMetrics:
             missing = missing_nodes(nodes, broker.running_nodes())
             without_leader = broker.without_leader(self._host.member, all_run=not missing)
             without_member = broker.without_member()
+            # One team's crashed queue has an alarm of its own. As an outage it would silence that for a lost node.
+            crashed = crashed_queues(broker.quorum_statuses()) if without_leader or without_member else set()
+            if crashed:
+                without_leader = broker.without_leader(self._host.member, all_run=not missing, but=crashed)
+                without_member = broker.without_member(but=crashed)
         except NotYet:
             return {}
         if not (without_leader or without_member or missing):
@@ -96,6 +101,7 @@ class CommonMetrics:
         return {
             names.WITHOUT_LEADER: float(len(without_leader)),
             names.WITHOUT_MEMBER: float(len(without_member)),
+            names.CRASHED: float(len(crashed)),
         }
 
     def _exchange(self, queues: Sequence[QueueSize], unfinished: Sequence[str]) -> list[QueueReport]:

@@ -56,6 +56,8 @@ HELD = "HeldMessages"
 """Dead letters, and what could not be routed: in the fullest of the queues that hold them."""
 WITHOUT_LEADER, WITHOUT_MEMBER = "QueuesWithoutLeader", "QueuesWithoutMember"
 """Whether nodes are lost, or only the queues' own processes have ended there."""
+CRASHED = "CrashedQueues"
+"""See `whole.crashed_queues`. They count in neither of the two above."""
 NOT_WHOLE = "TimeSinceWhole"
 """Since all nodes ran, and every quorum queue had its leader and all its members. 0 while it is so."""
 LONGEST_QUEUE = "LongestQueue"
@@ -74,6 +76,7 @@ OF_CLUSTER = {
     HELD: "Count",
     WITHOUT_LEADER: "Count",
     WITHOUT_MEMBER: "Count",
+    CRASHED: "Count",
     NOT_WHOLE: "Seconds",
     LONGEST_QUEUE: "Count",
     QUEUES: "Count",

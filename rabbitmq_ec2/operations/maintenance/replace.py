@@ -20,7 +20,7 @@ REPLACED_LIMIT_SECONDS = 3600.0
 
 POLL_SECONDS = 2.0
 
-OF_APPLICATIONS = ("-held-messages:", "-full-queue:", "-many-queues:")
+OF_APPLICATIONS = ("-held-messages:", "-full-queue:", "-many-queues:", "-crashed-queues:")
 """Alarms about what applications do with their messages. They speak against no replacement."""
 
 OF_ROTATIONS = ("-rotation-function:", "-unfinished-rotation:")
@@ -41,7 +41,7 @@ def objections(seen: Survey, but: Sequence[str] = ()) -> list[str]:
         found.append(f"{seen.lock.holder_node} holds the maintenance lock ({seen.lock.reason})")
     if seen.alarms is None:
         found.append("the alarms cannot be read")
-    unimportant = (*OF_APPLICATIONS, "-stale-backup-", *seen.explained_alarms(), *but)
+    unimportant = (*OF_APPLICATIONS, "-stale-backup-", *but)
     return found + [f"alarm {what}" for what in seen.alarms or () if not any(name in what for name in unimportant)]
 
 

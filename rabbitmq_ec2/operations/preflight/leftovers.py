@@ -12,7 +12,7 @@ ALARMS = (
     *("efs-", "healthy-nodes-", "no-instance-", "outbox-", "outage", "no-spare-node", "slow-storage", "silent-node"),
     *("queues-without-leader", "not-whole", "consul-leader", "memory", "full-queue", "held-messages", "file-handles"),
     *("local-disk", "delayed-messages-late", "failed-rotation", "rotation-function", "unfinished-rotation"),
-    "stale-backup",
+    *("stale-backup", "many-queues", "crashed-queues"),
 )
 """How alarms' names go on after the cluster's. Another cluster's may begin with this one's name."""
 

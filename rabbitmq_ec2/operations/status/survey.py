@@ -138,10 +138,6 @@ class Survey:
         )
         return [what for what in said if what]
 
-    def explained_alarms(self) -> tuple[str, ...]:
-        """Alarms that a crashed queue keeps firing. `broker_objections` covers the other queues."""
-        return ("-queues-without-leader:", "-not-whole:") if self.broker and self.broker.crashed else ()
-
     def _host_findings(self) -> list[str]:
         found = []
         addresses = {node.address for node in self.nodes if node.address}

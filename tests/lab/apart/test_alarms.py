@@ -143,10 +143,10 @@ def leave_little(b: Host, c: Host, lab: Lab) -> None:
     c.run(["rabbitmqctl", "set_vm_memory_high_watermark", "absolute", "50MB"])
 
 
-def tell_members(lab: Lab, function: str, hosts: list[Host]) -> None:
-    """Stop or restart the members of the queue `orphan` inside their brokers, which go on."""
+def tell_members(lab: Lab, function: str, hosts: list[Host], member: str = MEMBER % "orphan") -> None:
+    """Stop or restart the members of a queue inside their brokers, which go on."""
     for host in hosts:
-        host.run(["rabbitmqctl", "eval", f"ra:{function}(quorum_queues, {MEMBER % 'orphan'})."])
+        host.run(["rabbitmqctl", "eval", f"ra:{function}(quorum_queues, {member})."])
 
 
 def break_off_rotation(lab: Lab, name: str) -> None:
@@ -202,6 +202,8 @@ def test_every_alarm_goes_off_by_its_cause_and_tells_somebody_once(alarmed: Lab)
     last = by_node.pop(leader)  # were it the first, the two others would elect another one
     members = [*list(by_node.values())[:1], last]
     tell_members(lab, "stop_server", members)
+    watch.until({"ALARM: crashed-queues"})
+    tell_members(lab, "stop_server", members, "{shop_unroutable, node()}")  # in two virtual hosts, it is an outage
     break_off_rotation(lab, "administrator")
     lab.deployment.aws.secrets.rotate_secret(SecretId=f"{CLUSTER}/monitoring")  # last: its alarm lasts one minute
     reserves = ("full-queue", "held-messages", "delayed-messages-late", "local-disk", "memory", "file-handles")
@@ -211,6 +213,7 @@ def test_every_alarm_goes_off_by_its_cause_and_tells_somebody_once(alarmed: Lab)
         {"queues-without-leader", "rotation-function", "efs-burst-credits", "efs-throughput", "efs-io-limit"},
     )
     tell_members(lab, "restart_server", members)
+    tell_members(lab, "restart_server", members, "{shop_unroutable, node()}")
     ask(lab.paths, "efs-credits", gib=2150)
 
     lost = lab.environment.nodes[2]

@@ -394,7 +394,7 @@ def test_what_needs_the_node_is_named_but_an_unreplicated_stream_blocks_no_updat
     ("stopped", "others", "waits"), [(2, ["leader"], False), (1, ["leader"], True), (2, ["noproc"], True)]
 )
 def test_a_queue_that_has_crashed_by_itself_holds_up_neither_a_drain_nor_a_boot(scene, stopped, others, waits):
-    states = {"doomed": ["noproc"] * stopped + ["pre_vote"] * (3 - stopped), "other": others}
+    states = {"doomed": ["noproc"] * stopped + ["pre_vote"] * (3 - stopped), "other": others, "third": ["leader"]}
     statuses = [{"vhost": "/", "name": q, "members": [{"Raft State": s} for s in its]} for q, its in states.items()]
     critical = {"queues": [{"name": "doomed", "virtual_host": "/", "type": "rabbit_quorum_queue"}]}
     scene.world.programs.on(*CHECK, code=70)

@@ -122,6 +122,7 @@ def test_a_node_of_a_whole_cluster_sends_every_metric(world: World, publish: Pub
         names.HELD: 5,
         names.WITHOUT_LEADER: 0,
         names.WITHOUT_MEMBER: 0,
+        names.CRASHED: 0,
         names.NOT_WHOLE: 0,
         names.QUEUES: 4,
         names.UNFINISHED_ROTATIONS: 0,
@@ -130,7 +131,7 @@ def test_a_node_of_a_whole_cluster_sends_every_metric(world: World, publish: Pub
     }
 
 
-def test_a_node_has_at_most_42_series_and_none_named_after_a_queue(world: World, publish: PublishMetrics) -> None:
+def test_a_node_has_at_most_43_series_and_none_named_after_a_queue(world: World, publish: PublishMetrics) -> None:
     many = "\n".join(f'rabbitmq_detailed_queue_messages{{vhost="/",queue="q{n}"}} {n}' for n in range(1000))
     world.loopback.on("GET /metrics/detailed", many)
     series = set()
@@ -140,7 +141,7 @@ def test_a_node_has_at_most_42_series_and_none_named_after_a_queue(world: World,
     for _, request in world.cloudwatch.calls:
         for datum in request["MetricData"]:
             series.add((datum["MetricName"], *((of["Name"], of["Value"]) for of in datum["Dimensions"])))
-    assert len(series) <= 42
+    assert len(series) <= 43
     assert {name for name, *_ in series} == {*names.OF_NODE, *names.OF_CLUSTER}
     assert "q999" not in str(series)
 
@@ -218,6 +219,19 @@ def test_a_node_judges_only_the_leaders_that_it_has(world: World, publish: Publi
     world.loopback.on(f"GET /api/{WITHOUT_LEADER}", failed("orders"), status=503)
     publish()
     assert sent(world)[names.WITHOUT_LEADER] == 0
+
+
+@pytest.mark.parametrize(("vhosts", "crashed"), [(["/"], 1), (["/", "shop"], 0)])
+def test_a_crashed_queue_is_no_outage_unless_several_teams_have_one(world, publish, vhosts, crashed):
+    statuses = [{"vhost": vhost, "name": "orders", "members": [{"Raft State": "noproc"}]} for vhost in vhosts]
+    statuses += [{"vhost": "/", "name": name, "members": [{"Raft State": "leader"}]} for name in "abc"]
+    world.loopback.on("GET /api/quorum-status", statuses)
+    for check in (WITHOUT_LEADER, WITHOUT_MEMBER):
+        world.loopback.on(f"GET /api/{check}", failed("orders"), status=503)
+    publish()
+    found = [sent(world).get(name) for name in (names.CRASHED, names.WITHOUT_LEADER, names.WITHOUT_MEMBER)]
+    assert found == [crashed, 1 - crashed, 1 - crashed]
+    assert (names.NOT_WHOLE in sent(world)) == bool(crashed)
 
 
 def test_a_node_without_a_broker_says_that_it_has_none(world: World, publish: PublishMetrics) -> None:

@@ -121,3 +121,13 @@ def test_after_a_node_was_away_leaders_are_looked_at_at_once(cluster: Cluster) -
     cluster.running[NAMES[2]], cluster.queues = True, uneven
     cluster.pass_time(STEADY_SECONDS + 5, chore=chore)
     assert cluster.asked == 1
+
+
+def test_a_crashed_queue_stops_no_rebalancing(world: World) -> None:
+    cluster = Cluster(world)
+    statuses = [{"vhost": "/", "name": one["name"], "members": cluster.status} for one in cluster.queues]
+    statuses.append({"vhost": "/", "name": "doomed", "members": [{"Raft State": "noproc"}]})
+    world.loopback.on("GET /api/quorum-status", statuses)
+    cluster.queues.append(queue("doomed", ""))
+    cluster.pass_time(4 * STEADY_SECONDS)
+    assert cluster.asked == 1

@@ -253,7 +253,7 @@ def test_what_a_team_can_cause_is_not_healthy_but_stops_no_roll(changes, words):
 
 def test_a_crashed_queue_is_named_and_stops_no_roll_unless_another_queue_does():
     crashed = replace(broker(queue("doomed", leader="")), crashed=[("/", "doomed")])
-    seen = survey(broker=crashed, alarms=["mq-queues-without-leader: 1", "mq-not-whole: 3700"])
+    seen = survey(broker=crashed, alarms=["mq-crashed-queues: 1"])
     assert "crashed quorum queues: doomed in /" in said(seen)
     assert objections(seen) == []
     assert objections(replace(seen, broker=replace(crashed, without_member=["orders"])))
