@@ -1,4 +1,4 @@
-"""What teams cost: adding one compared with a roll, and the idle agent's CPU compared with an earlier commit.
+"""What teams cost: adding one compared with a roll.
 
 `python -m benchmarks.teams 3536e09` deploys that commit in a lab of its own, rolls it to the working tree, and then
 adds teams. Every deployment is a plain `cdk deploy --all`, synthesis included.
@@ -15,18 +15,11 @@ from typing import Annotated, Any
 import typer
 import yaml
 
-from benchmarks.polling import AGENT
-from rabbitmq_ec2.lab.hosts.host import Host
-from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.operations.clients.aws import process_environment
-from rabbitmq_ec2.operations.clients.deployment import Deployment
-from rabbitmq_ec2.operations.clients.nodes import read_nodes
-from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.load import load_environment
 
 PROJECT = Path(__file__).resolve().parents[1]
 NAME = "scale"
-SETTLE_SECONDS = 20
 
 
 def teams(count: int) -> dict[str, Any]:
@@ -47,34 +40,21 @@ def teams(count: int) -> dict[str, Any]:
     }
 
 
-def agent_cpu(environment: Environment, seconds: float) -> float:
-    """Percent of a core on the busiest node. Without child processes, which run rarely."""
-    hosts = [Host.load(str(node.instance_id), LabPaths.of(environment)) for node in read_nodes(Deployment(environment))]
-
-    def ticks(host: Host) -> int:
-        return sum(map(int, host.run(["sh", "-c", f"cut -d' ' -f14,15 /proc/$({AGENT})/stat"]).stdout.split()))
-
-    time.sleep(SETTLE_SECONDS)
-    before, start = [(host, ticks(host)) for host in hosts], time.monotonic()
-    time.sleep(seconds)
-    return max(ticks(host) - earlier for host, earlier in before) / (time.monotonic() - start)
-
-
 class Site:
     """A directory with the baseline's files, and one environment file from which both versions deploy."""
 
-    def __init__(self, directory: Path, commit: str, port: int) -> None:
+    def __init__(self, directory: Path, commit: str, port: int, name: str = NAME) -> None:
         archive = subprocess.run(["git", "archive", commit], cwd=PROJECT, stdout=subprocess.PIPE, check=True)
         self.baseline = directory / "baseline"  # not the working directory, from which the lab would import it
         self.baseline.mkdir()
         subprocess.run(["tar", "-xC", self.baseline], input=archive.stdout, check=True)
-        for name in ("environments", "app.py", "cdk.json"):
-            (self.baseline / name).rename(directory / name)
-        self.directory, self._file = directory, directory / f"environments/{NAME}.yaml"
+        for part in ("environments", "app.py", "cdk.json"):
+            (self.baseline / part).rename(directory / part)
+        self.directory, self._file = directory, directory / f"environments/{name}.yaml"
         self._settings = yaml.safe_load((directory / "environments/local.yaml").read_text())
-        self._settings |= {"name": NAME, "cluster_name": NAME, "aws_endpoint": f"http://localhost:{port}"}
+        self._settings |= {"name": name, "cluster_name": name, "aws_endpoint": f"http://localhost:{port}"}
         self._file.write_text(json.dumps(self._settings))
-        self.environment = load_environment(NAME, self._file.parent)
+        self.environment = load_environment(name, self._file.parent)
 
     def run(self, source: Path, *command: str | Path) -> None:
         """Run a command with the code in `source`."""
@@ -85,7 +65,7 @@ class Site:
 
     def cdk(self, source: Path, *arguments: str) -> None:
         """The plain CDK CLI."""
-        app = ("--app", f"{sys.executable} app.py", "--context", f"environment={NAME}", "--no-notices")
+        app = ("--app", f"{sys.executable} app.py", "--context", f"environment={self.environment.name}", "--no-notices")
         self.run(source, PROJECT / "node_modules/.bin/cdk", *arguments, *app)
 
     def deploy(self, what: str, settings: dict[str, Any], source: Path = PROJECT) -> float:
@@ -101,7 +81,6 @@ class Site:
 def main(
     commit: Annotated[str, typer.Argument(help="The baseline.")],
     count: Annotated[int, typer.Option("--teams", min=2)] = 18,
-    seconds: Annotated[float, typer.Option(min=5, help="Length of each CPU measurement.")] = 60,
     port: Annotated[int, typer.Option(help="Of the lab's emulated AWS.")] = 4602,
 ) -> None:
     """Print each result as it is measured."""
@@ -112,13 +91,9 @@ def main(
         try:
             site.cdk(site.baseline, "bootstrap")
             site.deploy(f"first deployment of {commit}", {}, site.baseline)
-            baseline = agent_cpu(site.environment, seconds)
-            print(f"idle agent of {commit}: {baseline:.2f}% of a core", flush=True)
             roll = site.deploy("roll, with the first team", teams(1))
             site.deploy(f"{count - 2} more teams", teams(count - 1))
             print(f"  {site.deploy('one more team', teams(count)) / roll:.3f} of the roll", flush=True)
-            cpu = agent_cpu(site.environment, seconds)
-            print(f"idle agent, {count} teams: {cpu:.2f}% of a core, {cpu / baseline:.2f} of the baseline", flush=True)
         finally:
             site.run(PROJECT, *lab, "down", "--env", NAME)
 
