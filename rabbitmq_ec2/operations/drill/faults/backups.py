@@ -122,7 +122,8 @@ def lose_queues(*, delete: bool) -> Fault:
             for name, ledger in application.ledgers.items():
                 # A delayed message that came due before the restore ended may be both in its queue and in the backup.
                 once = (ledger.delay == 0) | (ledger.published + ledger.delay / 1000 > restored_at)
-                if twice := (once & (ledger.times_delivered[:, 0] > ledger.times_published)).sum():
+                expected = ledger.times_published + ledger.times_redelivered
+                if twice := (once & (ledger.times_delivered[:, 0] > expected)).sum():
                     problems.append(f"{twice} messages came twice from {name}")
             if problems:
                 raise OperationError("; ".join(problems), REMEDY)
