@@ -64,8 +64,8 @@ method(#'queue.declare'{queue = Name, passive = Passive} = Declare, VHost, User)
     Permitted = Name =:= <<>> orelse permits(User, QName, [configure] ++ [P || Passive, P <- [read, write]]),
     Permitted andalso quorum_compat_lease:renew(QName),
     case Permitted andalso creates_quorum_queue(Declare, QName) of
-        true -> Declare#'queue.declare'{arguments = arguments(QName, Declare#'queue.declare'.arguments, User)};
-        false -> Permitted andalso quorum_compat_stream:declared(Declare, QName, User), Declare
+        true -> Declare#'queue.declare'{arguments = arguments(QName, Declare#'queue.declare'.arguments)};
+        false -> Permitted andalso quorum_compat_stream:declared(Declare, QName), Declare
     end;
 method(#'basic.consume'{queue = Name, exclusive = Exclusive, arguments = Args} = Consume, VHost, User) ->
     QName = queue(VHost, Name),
@@ -100,10 +100,10 @@ creates_quorum_queue(_, _) -> false.
 
 %% A server-named queue cannot be a quorum queue. Unless the client insists, it falls back to classic, as RabbitMQ does
 %% for exclusive and auto-delete queues.
-arguments(#resource{name = <<>>}, Args, _) ->
+arguments(#resource{name = <<>>}, Args) ->
     [{<<"x-queue-type">>, longstr, <<"classic">>} || type(Args) =:= undefined] ++ Args;
-arguments(QName, Args, User) ->
-    quorum_compat_overflow:prepare(QName, Args, User),
+arguments(QName, Args) ->
+    quorum_compat_overflow:prepare(QName, Args),
     [Arg || {Key, _, _} = Arg <- Args, not lists:member(Key, ?HINTS)].
 
 type(Args) -> rabbit_misc:table_lookup(Args, <<"x-queue-type">>).

@@ -3,7 +3,7 @@
 %% queue gets an exemption: a copy of the cluster's policy with its own value.
 -module(quorum_compat_overflow).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([prepare/3, prepare_stream/2, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
+-export([prepare/2, prepare_stream/2, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
 
 -record(kind, {type, prefix, default, apply_to}).
 -define(DROP_HEAD, #kind{type = rabbit_quorum_queue, prefix = <<"drop-head:">>, default = <<"quorum-queues">>,
@@ -15,7 +15,7 @@
 
 %% Called before a client creates a quorum queue, so that the first message is already handled as asked. Also removes
 %% the exemption of a deleted queue with the same name.
-prepare(#resource{virtual_host = VHost} = QName, Args, _User) ->
+prepare(#resource{virtual_host = VHost} = QName, Args) ->
     maybe
         true ?= drops_head(Args) orelse rabbit_policy:lookup_op(VHost, policy_name(?DROP_HEAD, QName)) =/= not_found,
         false ?= rabbit_vhost_limit:is_over_queue_limit(VHost), % else RabbitMQ is about to refuse it

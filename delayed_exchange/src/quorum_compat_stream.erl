@@ -6,7 +6,7 @@
 -module(quorum_compat_stream).
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
--export([declared/3, own_limit/1, prepare/1, adopt/2, fit_segments/1, remove_temporary/1, segment/2]).
+-export([declared/2, own_limit/1, prepare/1, adopt/2, fit_segments/1, remove_temporary/1, segment/2]).
 -calls([{osiris_log, directory, 1}]).
 
 -define(LIMIT, <<"max-length-bytes">>).
@@ -21,11 +21,11 @@
 
 %% For each queue.declare of an authorized AMQP 0-9-1 client, before RabbitMQ handles it.
 declared(#'queue.declare'{passive = false, durable = true, exclusive = false, auto_delete = false, arguments = Args},
-         #resource{virtual_host = VHost, name = <<_, _/binary>>} = QName, _User) ->
+         #resource{virtual_host = VHost, name = <<_, _/binary>>} = QName) ->
     Complete = rabbit_amqqueue:augment_declare_args(VHost, true, false, false, Args),
     rabbit_misc:table_lookup(Complete, <<"x-queue-type">>) =:= {longstr, <<"stream">>} andalso
         not rabbit_amqqueue:exists(QName) andalso quorum_compat_overflow:prepare_stream(QName, Args);
-declared(_, _, _) -> false.
+declared(_, _) -> false.
 
 %% No limit or one. As in plain RabbitMQ, a regular policy replaces the argument.
 own_limit(Q) ->
