@@ -29,14 +29,7 @@ from rabbitmq_ec2.constructs.part import apply_tags_and_boundary
 from rabbitmq_ec2.constructs.props import ClusterSettings, UserProps, VirtualHostProps
 from rabbitmq_ec2.constructs.storage import Storage
 from rabbitmq_ec2.constructs.teams import Teams
-from rabbitmq_ec2.constructs.vpc import (
-    add_gateways_last,
-    admit_to_endpoints,
-    are_isolated,
-    describe_vpc,
-    select_subnets,
-    shared_endpoints,
-)
+from rabbitmq_ec2.constructs.vpc import admit_to_endpoints, are_isolated, describe_vpc, select_subnets, shared_endpoints
 from rabbitmq_ec2.node.metrics import names
 from rabbitmq_ec2.settings import published
 
@@ -51,8 +44,7 @@ class RabbitMqCluster(Construct):
         vpc: A VPC with private subnets in three AZs.
         vpc_subnets: Where nodes and load balancers go. Default: the private subnets of the first three AZs.
         vpc_endpoints: Whether to add the endpoints of the AWS APIs that nodes call, where the app has none yet.
-            Default: in a VPC that this app creates, the free gateway endpoints of S3 and DynamoDB, and for isolated
-            subnets all of them.
+            Default: only for isolated subnets of a VPC that this app creates.
         cluster_name: Unique in the account and region, and fixed once deployed. Default: STACK-ID in lower case.
         tier: How strict the rules are. `production` also requires a certificate, and an alarm topic or recipient.
             Default: `staging`.
@@ -167,8 +159,6 @@ class RabbitMqCluster(Construct):
             assert environment.vpc.import_
             endpoints = shared_endpoints(vpc, subnets, environment.vpc.import_.cidr)
             self.node.add_validation(NoDuplicateEndpoints(vpc, subnets.values()))
-        elif vpc_endpoints is None:
-            add_gateways_last(self, vpc, subnets)
         apply_tags_and_boundary(self, environment)
         storage = Storage(self, "Storage", environment=environment, vpc=vpc, subnets=subnets)
         nodes = Nodes(self, "Nodes", environment=environment, vpc=vpc, subnets=subnets, storage=storage, key=key)

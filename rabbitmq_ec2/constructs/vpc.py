@@ -5,9 +5,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 import aws_cdk as cdk
-import jsii
 from aws_cdk import aws_ec2 as ec2
-from constructs import Construct, IConstruct
+from constructs import Construct
 
 from rabbitmq_ec2.constructs import lookups
 from rabbitmq_ec2.constructs.cluster_settings import refusal
@@ -113,17 +112,6 @@ def add_gateways(vpc: ec2.IVpc, subnets: Mapping[str, ec2.ISubnet]) -> None:
         if unrouted := [one for one in subnets.values() if not existing.gateways(name.lower(), one)]:
             selection = ec2.SubnetSelection(subnets=unrouted)
             vpc.add_gateway_endpoint(_free_id(vpc, name, unrouted), service=gateway, subnets=[selection])
-
-
-def add_gateways_last(scope: Construct, vpc: ec2.IVpc, subnets: Mapping[str, ec2.ISubnet]) -> None:
-    """`add_gateways` during synthesis, so that endpoints which the app defines after the cluster count too."""
-
-    @jsii.implements(cdk.IAspect)
-    class Gateways:
-        def visit(self, _: IConstruct) -> None:
-            add_gateways(vpc, subnets)
-
-    cdk.Aspects.of(Construct(scope, "Gateways")).add(Gateways(), priority=cdk.AspectPriority.MUTATING)
 
 
 def add_endpoints(scope: Construct, vpc: ec2.IVpc, subnets: Mapping[str, ec2.ISubnet], cidr: str) -> None:

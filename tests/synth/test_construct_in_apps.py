@@ -115,17 +115,6 @@ def test_a_second_cluster_in_other_subnets_gets_routes_and_a_later_duplicate_is_
     assert "before the cluster" in message
 
 
-@pytest.mark.parametrize(("endpoints", "expected"), [(None, {"s3": 1, "dynamodb": 1}), (False, {"s3": 1})])
-def test_a_vpc_with_nat_gets_the_gateways_that_the_app_does_not_add_even_later(endpoints, expected):
-    vpc = ec2.Vpc(stack := new_stack(), "Vpc")
-    RabbitMqCluster(stack, "Broker", vpc=vpc, vpc_endpoints=endpoints)
-    vpc.add_gateway_endpoint("S3Endpoint", service=ec2.GatewayVpcEndpointAwsService.S3)
-    cdk.Tags.of(stack.node.root).add("cost-center", "42")
-    template = template_of(stack)
-    assert services(template) == expected
-    assert all("cost-center" in str(one["Tags"]) for one in of_type(template, "EC2::VPCEndpoint").values())
-
-
 # -- lookups
 
 
