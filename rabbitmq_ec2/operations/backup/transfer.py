@@ -39,7 +39,7 @@ _REASONS = {
     "queue_is_full_or_unavailable": "the queue is full or unavailable",
     "resource_alarm": "a node has a memory or disk alarm",
     "over_budget": "the virtual host is over its budget; repeat the restore when its queues are shorter",
-    "failed": "an error in RabbitMQ; see `rabbitmq-ec2 logs --service rabbitmq`",
+    "failed": "an error in RabbitMQ; see `rabbitmq-ec2 logs --service rabbitmq --env ENV`",
     "older_plugin": "a node runs an earlier release; finish the deployment first",
 }
 
