@@ -128,15 +128,12 @@ class OddObjects(ExitStack):
             *[self.message] * 3,
         )
 
-    def connect(self, properties=None, *, confirms=True):
+    def connect(self, properties=None):
         parameters = copy(self.parameters)
         parameters.client_properties, parameters.heartbeat = properties, 0
         connection = pika.BlockingConnection(parameters)
         self.callback(self._close, connection)
-        channel = connection.channel()
-        if confirms:
-            channel.confirm_delivery()
-        return channel
+        return connection.channel()  # without confirms, which a crashed queue would never send
 
     def _close(self, connection):
         with suppress(AMQPError):
@@ -149,6 +146,7 @@ class OddObjects(ExitStack):
                 self._close(self._channel.connection)
             self._channel = self.connect()
         getattr(self._channel, method)(*arguments, **more)
+        self._channel.basic_qos()  # raises if a publish has closed the channel
 
     def put(self, kind, name, body):
         self.history.append((kind, name, body))
@@ -174,7 +172,7 @@ class OddObjects(ExitStack):
         """Each leader of this queue fails to start the consumer's timer."""
         self.call("queue_declare", queue, durable=True, arguments={"x-consumer-timeout": 2**63 - 1})
         self.call("basic_consume", queue, print)
-        self.connect(confirms=False).basic_publish("", queue, b"")
+        self.call("basic_publish", "", queue, b"")
 
     def name(self):
         return self.random.choice(TEXTS) + self.random.choice(("", str(self.random.randrange(100))))
