@@ -39,6 +39,7 @@ def _service(measures: Measures) -> Sequence[cloudwatch.IWidget]:
             "Quorum queues without a leader or member",
             measures.cluster(names.WITHOUT_LEADER).with_(label="a leader"),
             measures.cluster(names.WITHOUT_MEMBER).with_(label="a member"),
+            measures.cluster(names.CRASHED).with_(label="crashed"),
         ),
         graph("Published, messages/s", *measures.each_node(names.PUBLISHED)),
         graph("EFS write latency, ms", *measures.each_node(names.EFS_WRITE)),
@@ -79,7 +80,11 @@ def _changes(measures: Measures) -> Sequence[cloudwatch.IWidget]:
             measures.cluster(names.BOOT_TIME).with_(label="slowest last boot"),
             measures.cluster(names.DELAYED_LATE).with_(label="delayed message lateness"),
         ),
-        graph("Connections", *measures.each_node(names.CONNECTIONS)),
+        graph(
+            "Connections and queues",
+            *measures.each_node(names.CONNECTIONS),
+            right=[measures.cluster(names.QUEUES).with_(label="queues")],
+        ),
         graph(
             "Messages, maximum per node",
             measures.cluster(names.READY).with_(label="ready"),

@@ -45,7 +45,8 @@ SETTINGS: dict[str, dict[str, Any]] = {
             "private_zone": {"zone_name": "internal.example.com"},
         },
         "queues": {"max_length": 5000, "max_length_bytes": 1024**2, "delivery_limit": 5, "max_delayed_messages": 5000},
-        "alarms": {"recipients": ["on-call@example.com"]},
+        "virtual_host_limits": {"max_queues": 50, "max_connections": 60, "max_bytes": 1024**3},
+        "alarms": {"recipients": ["on-call@example.com"], "max_queues": 1000},
         "broker": {
             "plugins": ["rabbitmq_shovel"],
             "plugin_parts": {"compatibility": False, "backup": False, "failover": False},

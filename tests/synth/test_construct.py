@@ -122,9 +122,13 @@ def test_it_has_the_resources_of_our_stacks_and_passes_cdk_nag(synthesised):
     daily_backups = (
         "Backup::BackupPlan",
         "Backup::BackupSelection",
-        "IAM::Role",
-        "CloudWatch::Alarm",
+        *["IAM::Role", "CloudWatch::Alarm"] * 2,
+        "CloudWatch::CompositeAlarm",
         "SSM::Parameter",
+        "Lambda::Function",  # stages the day's backup
+        "Lambda::Permission",
+        "Logs::LogGroup",
+        "Events::Rule",
     )
     expected.update(f"AWS::{kind}" for kind in daily_backups)  # on by default, and off in development.yaml
     assert Counter(one["Type"] for one in template_of(stack)["Resources"].values()) == expected

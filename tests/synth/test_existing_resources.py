@@ -46,7 +46,8 @@ def test_another_environment_in_the_same_app_is_unaffected(customized, synthesis
     for kind, template in alone.templates.items():
         file = customized.directory / f"{alone.environment.stack_name(kind)}.template.json"
         assert json.loads(file.read_text()) == template
-    assert "staging" not in json.dumps(customized.templates)
+    for trace in (alone.environment.cluster_name, '"Value": "staging"'):
+        assert trace not in json.dumps(customized.templates)
 
 
 def test_the_key_encrypts_data_and_secrets_and_their_readers_may_use_it(customized):
