@@ -63,6 +63,6 @@ class View:
                 online = len(set(queue.online)) if queue.leader else 0
                 size = len(self.names)
                 state = "healthy" if online == size else "reduced" if has_majority(online, size) else "unavailable"
-                name = queue.vhost + queue.name
+                name = f"{queue.vhost.removesuffix('/')}/{queue.name}"
                 states[name] = max(state, states.get(name, state), key=order.index)
         return states

@@ -113,3 +113,10 @@ def test_recovery_counts_from_the_last_break() -> None:
     assert recovery.since["queues"] == 102
     assert recovery.since["members"] == 100
     assert recovery.held_for(105) == 3
+
+
+def test_the_timeline_separates_a_queue_from_its_virtual_host():
+    view = healthy()
+    queues = [QuorumQueue("dead-letter", vhost, RABBITS[0], RABBITS, RABBITS) for vhost in ("/", "shop")]
+    view.brokers = {"q-a": replace(view.brokers["q-a"], queues=queues)}
+    assert view.sample().queues == {"/dead-letter": "healthy", "shop/dead-letter": "healthy"}

@@ -256,3 +256,12 @@ def test_random_rounds_include_volume_faults_only_on_ebs(cluster: Any, ebs: bool
     BY_NAME["random"].fault(cluster, Options(rounds=100))
     faults = {told.split()[2] for told in cluster.lab.told if told.startswith("ebs ")}
     assert faults == ({"slow-detach", "stuck-detach", "stuck-attach", "no-device", "normal"} if ebs else set())
+
+
+@pytest.mark.parametrize("name", ["lose-three", "lose-overlapping"])
+def test_a_power_cut_is_marked_when_it_has_happened_and_recovery_counts_from_the_launch(cluster, name):
+    """On a busy machine, the lab's command takes many seconds to start."""
+    cluster.marked = cluster.lab.told
+    BY_NAME[name].fault(cluster, Options())
+    words = [line.split()[0] for line in cluster.marked]
+    assert words == ["power-cut", "power"] * (3 if name == "lose-overlapping" else 1) + ["launched:"]

@@ -14,12 +14,14 @@ from rabbitmq_ec2.operations.drill.faults import Fault, Options
 from rabbitmq_ec2.operations.drill.traffic import PREFIX
 
 
-def power_cut(cluster: WatchedCluster, nodes: Sequence[str], replace_after: float = 0) -> None:
-    """Cut the power of nodes at the same moment; returns when the last replacement has been launched."""
+def power_cut(cluster: WatchedCluster, nodes: Sequence[str], replace_after: float = 0, *, apart: float = 0) -> None:
+    """Cut the power of nodes at once, or `apart` seconds apart. Returns when the last replacement has been launched."""
     before = cluster.instances()
     when = f", replaced after {replace_after:.0f} s" if replace_after else ""
-    cluster.mark(f"power cut: {', '.join(nodes)}{when}")
-    cluster.lab.fault("power-cut", f"--replace-after={replace_after:g}", *nodes)
+    for number, group in enumerate([[node] for node in nodes] if apart else [list(nodes)]):
+        time.sleep(apart if number else 0)
+        cluster.lab.fault("power-cut", f"--replace-after={replace_after:g}", *group)
+        cluster.mark(f"power cut: {', '.join(group)}{when}")  # afterwards, because the command can be slow to start
     for node in nodes:
         cluster.wait_replaced(node, before[node], replace_after + 60)
     cluster.mark(f"launched: {', '.join(nodes)}")
@@ -78,13 +80,7 @@ def lose_in_turn(count: int) -> Fault:
 
 def lose_overlapping(cluster: WatchedCluster, options: Options) -> None:
     """Three nodes five seconds apart: the next is lost while the one before still boots."""
-    before = cluster.instances()
-    for node in cluster.names:
-        cluster.mark(f"power cut: {node}")
-        cluster.lab.fault("power-cut", f"--replace-after={options.replace_after:g}", node)
-        time.sleep(5)
-    for node in cluster.names:
-        cluster.wait_replaced(node, before[node], options.replace_after + 60)
+    power_cut(cluster, cluster.names, options.replace_after, apart=5)
 
 
 def lose_consul_leader(cluster: WatchedCluster, options: Options) -> None:
@@ -139,9 +135,10 @@ def empty_directory(cluster: WatchedCluster, _: Options) -> None:
     """A node comes back to an empty directory: it must refuse, and `node rebuild` must bring it back."""
     node = cluster.names[0]
     before = cluster.instances()[node]
-    cluster.mark(f"{node}: power cut, directory emptied")
     cluster.lab.fault("power-cut", "--replace-after=15", node)
+    cluster.mark(f"power cut: {node}")
     cluster.lab.fault("empty", node)
+    cluster.mark("its directory is emptied")
     cluster.wait_replaced(node, before)
     cluster.wait_until("the node to refuse", lambda view: view.nodes[node].has_failed, 120)
     cluster.mark("it refuses to serve")
