@@ -15,7 +15,7 @@ from rabbitmq_ec2.cluster.openssl import trusted_certificates
 from rabbitmq_ec2.cluster.protocols import ENDPOINTS
 from rabbitmq_ec2.cluster.rotation import USERS, Orders
 from rabbitmq_ec2.cluster.user_secrets import UserOrders, secret_name
-from rabbitmq_ec2.operations.clients.aws import Aws
+from rabbitmq_ec2.operations.clients.aws import Aws, listed
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.settings.environment import Environment
@@ -52,10 +52,7 @@ class Deployment:
         if self._parameters is None:
             prefix = f"/rabbitmq/{self.environment.cluster_name}/"
             try:
-                pages = self.aws.parameters.get_paginator("get_parameters_by_path").paginate(
-                    Path=prefix, Recursive=True
-                )
-                found = {p["Name"].removeprefix(prefix): p["Value"] for page in pages for p in page["Parameters"]}
+                found = listed(self.aws.parameters, "get_parameters_by_path", "Parameters", Path=prefix, Recursive=True)
             except (BotoCoreError, ClientError) as error:
                 raise OperationError(
                     f"{self.environment.name}: AWS request failed: {error}",
@@ -64,7 +61,7 @@ class Deployment:
                 ) from error
             if not found:
                 raise self._not_deployed(f"there is no parameter under {prefix} in {self.environment.region}")
-            self._parameters = found
+            self._parameters = {one["Name"].removeprefix(prefix): one["Value"] for one in found}
         return self._parameters
 
     def declarations(self) -> Declarations | None:

@@ -24,10 +24,7 @@ def run(deployment: Deployment, plan: Plan, say: Say, load: Loader) -> Result:
             watch.stop()
     synced = not plan.is_stream
     usage = watch.between(done.began, done.ended, synced=synced) if watch else _read_usage(deployment, done, say)
-    return Result(
-        deployment.environment, plan, done.ledger, usage, done.machine, done.began, done.ended, done.interrupted,
-        done.backlog,
-    )  # fmt: skip
+    return Result(deployment.environment, plan, usage=usage, **vars(done))
 
 
 def _read_usage(deployment: Deployment, done: Load, say: Say) -> Usage:

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+from rabbitmq_ec2.cluster.clock import Clock
 from rabbitmq_ec2.cluster.lock import LOCK, Lock
 from rabbitmq_ec2.cluster.node_table import ConditionFailed, record
 from rabbitmq_ec2.cluster.ownership import Ownership
@@ -41,7 +42,7 @@ def order_rebuild(deployment: Deployment, node: Node) -> str:
     """Let the node start again, empty; its old data is set aside. Returns the order's time."""
     if node.instance_id is None:
         raise OperationError(f"{node.name} has no instance", "Wait until its Auto Scaling group has launched one.")
-    order = _now()
+    order = Clock().stamp()
     _change_owned(deployment, node.name, node.instance_id, put={"rebuild": order})
     return order
 
@@ -56,11 +57,7 @@ def release(deployment: Deployment, name: str, dead: str) -> None:
             "Nothing was changed. Confirm that the owning instance is dead, then pass its ID.",
             ExitCode.REFUSED,
         )
-    _change_owned(deployment, node.name, dead, put={"released_at": _now()}, remove=["owner"])
-
-
-def _now() -> str:
-    return datetime.now(UTC).isoformat(timespec="seconds")
+    _change_owned(deployment, node.name, dead, put={"released_at": Clock().stamp()}, remove=["owner"])
 
 
 def _change_owned(

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
+from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.cluster.limits import DELAYED, DISCARD, shields
 from rabbitmq_ec2.operations.migrate.case import Case, Finding, Severity
 from rabbitmq_ec2.operations.migrate.emptying import WAITING_ROOM
@@ -55,7 +56,7 @@ def exchange_types(case: Case) -> Iterator[Finding]:
     known = {item["name"] for item in case.target_overview["exchange_types"]}
     for kind in sorted({item["type"] for item in case.definitions["exchanges"]} - known):
         names = [item["name"] for item in case.definitions["exchanges"] if item["type"] == kind]
-        text = f"the target has no exchange type {kind}, which {_some(names)} need"
+        text = f"the target has no exchange type {kind}, which {named(names)} need"
         yield Finding("no-go", TARGET, text, "Enable the plugin that provides it.")
 
 
@@ -86,7 +87,7 @@ def short_lived_queues(case: Case) -> Iterator[Finding]:
         if item["vhost"] in ours and not item["name"].startswith("federation: ") and _is_short_lived(item)
     ]
     if names:
-        text = f"{len(names)} queues are exclusive, transient, auto-delete or server-named: {_some(names)}"
+        text = f"{len(names)} queues are exclusive, transient, auto-delete or server-named: {named(names)}"
         remedy = "Their clients declare them again on the target. Messages in them are not moved: tell their owners."
         yield Finding("note", "their owners", text, remedy)
 
@@ -114,7 +115,7 @@ def inexact_copies(case: Case) -> Iterator[Finding]:
         yield Finding("no-go" if vhost in vhosts else "note", SOURCE, f"cannot be copied: {text}", MANUALLY)
     if names := [str(item) for item in case.difference.retyped if item.vhost in vhosts]:
         remedy = "If an application unbinds one, let it bind on the target, and delete the copy."
-        yield Finding("note", "their owners", f"{RETYPED}: {_some(names)}", remedy)
+        yield Finding("note", "their owners", f"{RETYPED}: {named(names)}", remedy)
 
 
 def access(case: Case) -> Iterator[Finding]:
@@ -237,7 +238,7 @@ def services(case: Case) -> Iterator[Finding]:
             yield Finding("unknown", service.owner, text, remedy)
     sheet = case.migration.services
     for stranger, queues in sorted(strangers(case.migration.queues(), sheet, case.source).items()):
-        consumes = f", which consumes {_some(queues)}," if queues else ""
+        consumes = f", which consumes {named(queues)}," if queues else ""
         text = f"{stranger}{consumes} is connected to the source, but is not in the sheet"
         yield Finding("unknown", SOURCE, text, "Add it to the sheet, or stop it: it would be left behind.")
     for text in too_early(case.plan, feeds(case.definitions["bindings"])):
@@ -302,8 +303,3 @@ def _is_short_lived(queue: Mapping[str, Any]) -> bool:
         or not queue.get("durable")
         or queue["name"].startswith("amq.gen")
     )
-
-
-def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - 5} more" if len(names) > 5 else ""
-    return ", ".join(names[:5]) + more

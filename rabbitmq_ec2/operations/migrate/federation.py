@@ -162,7 +162,7 @@ class Federation:
 
     def _status(self) -> list[dict[str, Any]]:
         """What the target says of its links; nothing where it lacks the plugin for that."""
-        return self._target.broker.get("federation-links", list) if self._target.broker.has("federation-links") else []
+        return self._target.broker.optional_list("federation-links")
 
     def _links(self) -> list[str]:
         """The connections of links to the source, and the links that the target reports."""

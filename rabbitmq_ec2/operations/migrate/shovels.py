@@ -91,9 +91,7 @@ class Shovels:
 
     def reason(self, shovel: Shovel) -> str:
         """What the target says of one that does not run, in brackets; nothing where it lacks the plugin for that."""
-        if not self._target.broker.has("shovels"):
-            return ""
-        for item in self._target.broker.get("shovels", list):
+        for item in self._target.broker.optional_list("shovels"):
             if (item["vhost"], item["name"]) == (shovel.vhost, PREFIX + shovel.name):
                 return f" ({' '.join(str(item.get('reason') or item.get('state')).split())[:200]})"
         return ""

@@ -52,10 +52,8 @@ class View:
     """One cluster at one moment. Counts are as old as its statistics: 5 s, or what it is configured to."""
 
     messages: Mapping[Place, int]
-    published: Mapping[Place, int]
-    """Since the queue's statistics began, by queue."""
     incoming: Mapping[Place, int]
-    """The same by exchange."""
+    """Messages that each exchange has taken since its statistics began."""
     consumers: Mapping[Place, Sequence[Connection]]
     """Without those of the migration itself."""
     connections: Sequence[Connection]
@@ -67,7 +65,7 @@ class View:
 
 def look(side: Side) -> View:
     """Four requests, whatever the number of queues. Raises Unreachable."""
-    queues = side.broker.get("queues?columns=vhost,name,messages,message_stats.publish", list)
+    queues = side.broker.get("queues?columns=vhost,name,messages", list)
     exchanges = side.broker.get("exchanges?columns=vhost,name,message_stats.publish_in", list)
     connections = {
         item["name"]: Connection.of(item) for item in side.broker.get("connections", list) if item.get("user")
@@ -82,7 +80,6 @@ def look(side: Side) -> View:
             consumers.setdefault((queue["vhost"], queue["name"]), []).append(connection)
     return View(
         messages={_place(item): item.get("messages", 0) for item in queues},
-        published={_place(item): _count(item, "publish") for item in queues},
         incoming={_place(item): _count(item, "publish_in") for item in exchanges},
         consumers=consumers,
         connections=[connection for connection in connections.values() if not connection.is_ours],

@@ -1,6 +1,6 @@
 """An imported VPC: whether nodes in its subnets reach what boot needs. One of the cluster's own has it by design."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from rabbitmq_ec2.constructs.vpc_endpoints import GATEWAY_ENDPOINTS, INTERFACE_ENDPOINTS
@@ -125,12 +125,9 @@ def _table_of(subnet_id: str, tables: "list[RouteTableTypeDef]") -> "RouteTableT
 
 def _leads_out(table: "RouteTableTypeDef") -> bool:
     """A default route that works for an instance without a public address: anything but an internet gateway."""
-
-    def works(route: Mapping[str, Any]) -> bool:
-        return (
-            route.get("DestinationCidrBlock") == "0.0.0.0/0"
-            and route.get("State", "active") == "active"
-            and not str(route.get("GatewayId") or "").startswith("igw-")
-        )
-
-    return any(works(route) for route in table["Routes"])
+    return any(
+        route.get("DestinationCidrBlock") == "0.0.0.0/0"
+        and route.get("State", "active") == "active"
+        and not str(route.get("GatewayId") or "").startswith("igw-")
+        for route in table["Routes"]
+    )

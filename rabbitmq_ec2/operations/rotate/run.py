@@ -78,14 +78,14 @@ class Rotations:
 
         Raises OperationError if the nodes do not take it: then clients go on with the old value.
         """
-        rotation = self._rotation(name)
+        rotation, nodes = self._rotation(name), [node.name for node in self._deployment.environment.nodes]
         if _key(name) in SHARED_KEYS:
             self._require_healthy(name)
         try:
             version = rotation.begin()
             rotation.create(version)
             rotation.order(version, keep_seconds)
-            self._wait(rotation, version)
+            self._until(rotation.name, lambda: rotation.missing(version, nodes))
             rotation.finish(version)
         except StillValid as error:
             raise OperationError(
@@ -136,10 +136,6 @@ class Rotations:
                 "Wait until the cluster is healthy (`status`).",
                 ExitCode.REFUSED,
             )
-
-    def _wait(self, rotation: Rotation, version: str) -> None:
-        nodes = [node.name for node in self._deployment.environment.nodes]
-        self._until(rotation.name, lambda: rotation.missing(version, nodes))
 
     def _until(self, what: str, missing: Callable[[], str | None]) -> None:
         deadline, said = time.monotonic() + LIMIT_SECONDS, ""

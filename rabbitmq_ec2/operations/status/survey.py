@@ -19,6 +19,7 @@ from rabbitmq_ec2.cluster.metric_names import RANKS
 from rabbitmq_ec2.cluster.node_table import record
 from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.cluster.report import SLOW_WRITE_MS, Health, QueueReport
+from rabbitmq_ec2.operations.clients.aws import listed
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
@@ -275,11 +276,9 @@ def read_broker(deployment: Deployment) -> BrokerView:
 
 def read_alarms(deployment: Deployment) -> list[str]:
     """The cluster's alarms in effect, each with its reason."""
-    pages = deployment.aws.cloudwatch.get_paginator("describe_alarms").paginate(
-        AlarmNamePrefix=f"{deployment.environment.cluster_name}-"
-    )
-    alarms = [alarm for page in pages for alarm in page["MetricAlarms"] if alarm["StateValue"] == "ALARM"]
-    return [f"{alarm['AlarmName']}: {alarm.get('StateReason', '')}" for alarm in alarms]
+    prefix = f"{deployment.environment.cluster_name}-"
+    alarms = listed(deployment.aws.cloudwatch, "describe_alarms", "MetricAlarms", AlarmNamePrefix=prefix)
+    return [f"{one['AlarmName']}: {one.get('StateReason', '')}" for one in alarms if one["StateValue"] == "ALARM"]
 
 
 def instance_lives(deployment: Deployment, instance_id: str) -> bool:
