@@ -12,10 +12,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
-from botocore.exceptions import ClientError
-
 from rabbitmq_ec2.cluster.errors import Refusal
-from rabbitmq_ec2.cluster.rotation import PROPAGATION
+from rabbitmq_ec2.cluster.rotation import PROPAGATION, staged_value
 
 if TYPE_CHECKING:
     from mypy_boto3_secretsmanager.client import SecretsManagerClient
@@ -64,21 +62,12 @@ def fetch(client: SecretsManagerClient, arn: str, now: datetime) -> Authority:
     """The authority as of `now`. Raises Refusal, naming the secret but not its content, if it is too short."""
     answer = client.get_secret_value(SecretId=arn)
     current = _key(answer, arn)
-    age, replaced = now - answer["CreatedDate"], _previous(client, arn)
+    age, replaced = now - answer["CreatedDate"], staged_value(client, arn, "AWSPREVIOUS")
     # AWSPREVIOUS is the newer version if a replacement was rolled back.
     if replaced is None or min(age, now - replaced["CreatedDate"]) >= EXPIRES_AFTER:
         return Authority(current, (current,), age >= PROPAGATION)
     previous = _key(replaced, arn)
     return Authority(previous if age < TRUSTED_FIRST else current, (current, previous), age >= PROPAGATION)
-
-
-def _previous(client: SecretsManagerClient, arn: str) -> Any:
-    try:
-        return client.get_secret_value(SecretId=arn, VersionStage="AWSPREVIOUS")
-    except ClientError as error:
-        if error.response["Error"]["Code"] == "ResourceNotFoundException":  # never changed
-            return None
-        raise
 
 
 def _key(answer: Any, arn: str) -> Key:

@@ -121,8 +121,4 @@ class MaintenanceLock:
             "acquired_at": self._clock.stamp(),
             "expires_at": expiry if reason == REQUESTED else "",
         }
-        try:
-            self._table.update(LOCK, put=put, condition=condition, values=values)
-        except ConditionFailed:
-            return False
-        return True
+        return self._table.try_update(LOCK, put=put, condition=condition, values=values)

@@ -52,6 +52,16 @@ class Table:
                 **self._request(identifier, condition, values, [*put, *remove]), UpdateExpression=expression
             )
 
+    def try_update(
+        self, identifier: str, *, put: Item, remove: Sequence[str] = (), condition: str, values: Item | None = None
+    ) -> bool:
+        """`update`, which returns whether `condition` held instead of raising."""
+        try:
+            self.update(identifier, put=put, remove=remove, condition=condition, values=values)
+        except ConditionFailed:
+            return False
+        return True
+
     def remove(self, identifier: str, attribute: str) -> None:
         """Remove one attribute, if the item has it."""
         self._client.update_item(

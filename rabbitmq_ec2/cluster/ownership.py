@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 
 from rabbitmq_ec2.cluster.aws import UNKNOWN
 from rabbitmq_ec2.cluster.clock import Clock, parse_stamp
-from rabbitmq_ec2.cluster.node_table import ConditionFailed, Table, record
+from rabbitmq_ec2.cluster.node_table import Table, record
 
 FORGOTTEN_AFTER = timedelta(minutes=30)
 """EC2 forgets an instance about an hour after termination. If it does not know an owner more recent than this, its
@@ -53,11 +53,7 @@ class Fence:
     """One instance's access to its node's ownership record. Each write returns whether its condition held."""
 
     def __init__(self, table: Table, node: str, instance_id: str, clock: Clock) -> None:
-        self._table, self._node, self._instance_id, self._clock = table, node, instance_id, clock
-
-    @property
-    def instance_id(self) -> str:
-        return self._instance_id
+        self._table, self._node, self.instance_id, self._clock = table, node, instance_id, clock
 
     def read(self) -> Ownership:
         return Ownership.of(self._table, self._node)
@@ -68,7 +64,7 @@ class Fence:
 
     def keep(self, address: str) -> bool:
         """Stay the owner and update the address, as after a reboot."""
-        return self._change({"address": address}, "#owner = :me", {"me": self._instance_id})
+        return self._change({"address": address}, "#owner = :me", {"me": self.instance_id})
 
     def take_over(self, previous: str, address: str) -> bool:
         """Replace the owner `previous`, which the caller knows to be terminated."""
@@ -76,30 +72,26 @@ class Fence:
 
     def release(self) -> bool:
         put = {"released_at": self._clock.stamp()}
-        return self._change(put, "#owner = :me", {"me": self._instance_id}, remove=["owner"])
+        return self._change(put, "#owner = :me", {"me": self.instance_id}, remove=["owner"])
 
     def record_member(self, data: str) -> bool:
         """Record since when the node has been a member, once, and with which data."""
         since = self.read().member_since or self._clock.stamp()
-        return self._change({"member_since": since, "data": data}, "#owner = :me", {"me": self._instance_id})
+        return self._change({"member_since": since, "data": data}, "#owner = :me", {"me": self.instance_id})
 
     def record_formatting(self, volume: str) -> bool:
         """Record which volume is being formatted; empty once it is done."""
-        return self._change({"formatting": volume}, "#owner = :me", {"me": self._instance_id})
+        return self._change({"formatting": volume}, "#owner = :me", {"me": self.instance_id})
 
     def record_rebuilt(self, rebuild: str) -> bool:
         """Close the rebuild request `rebuild`, which is done or obsolete."""
-        values = {"me": self._instance_id, "rebuild": rebuild}
+        values = {"me": self.instance_id, "rebuild": rebuild}
         condition = "#owner = :me AND #rebuild = :rebuild"
         return self._change({"rebuilt_at": self._clock.stamp()}, condition, values, remove=["rebuild"])
 
     def _own(self, address: str, condition: str, values: dict[str, str]) -> bool:
-        put = {"owner": self._instance_id, "address": address, "owned_since": self._clock.stamp()}
+        put = {"owner": self.instance_id, "address": address, "owned_since": self._clock.stamp()}
         return self._change(put, condition, values, remove=["released_at"])
 
     def _change(self, put: dict[str, str], condition: str, values: dict[str, str], remove: Sequence[str] = ()) -> bool:
-        try:
-            self._table.update(f"node/{self._node}", put=put, remove=remove, condition=condition, values=values)
-        except ConditionFailed:
-            return False
-        return True
+        return self._table.try_update(f"node/{self._node}", put=put, remove=remove, condition=condition, values=values)

@@ -25,7 +25,7 @@ from botocore.exceptions import ClientError
 from rabbitmq_ec2.cluster.aws import error_code
 from rabbitmq_ec2.cluster.clock import Clock, parse_stamp
 from rabbitmq_ec2.cluster.errors import NotYet
-from rabbitmq_ec2.cluster.node_table import ConditionFailed, Table, record
+from rabbitmq_ec2.cluster.node_table import Table, record
 
 if TYPE_CHECKING:
     from mypy_boto3_secretsmanager.client import SecretsManagerClient
@@ -113,11 +113,7 @@ class Orders:
     def _write(self, name: str, order: Order, condition: str, values: dict[str, str]) -> bool:
         attribute = self._attribute(name)
         condition = condition.replace("#order", f"#{attribute}")
-        try:
-            self._table.update(self.item, put={attribute: asdict(order)}, condition=condition, values=values)
-        except ConditionFailed:
-            return False
-        return True
+        return self._table.try_update(self.item, put={attribute: asdict(order)}, condition=condition, values=values)
 
 
 class StillValid(NotYet):
@@ -214,13 +210,8 @@ class Rotation:
 
     def _pending(self) -> tuple[str, str] | None:
         """The version and value of AWSPENDING, or None."""
-        try:
-            answer = self._client.get_secret_value(SecretId=self._id, VersionStage="AWSPENDING")
-        except ClientError as error:
-            if error_code(error) == "ResourceNotFoundException":
-                return None
-            raise
-        return answer["VersionId"], answer["SecretString"]
+        answer = staged_value(self._client, self._id, "AWSPENDING")
+        return None if answer is None else (answer["VersionId"], answer["SecretString"])
 
     def _next(self, current: str) -> str:
         new = new_password()
@@ -233,6 +224,16 @@ class Rotation:
         if self.name not in USERS:
             return True
         return bool(json.loads(pending)["username"] == other_name(self.name, json.loads(current)["username"]))
+
+
+def staged_value(client: SecretsManagerClient, secret_id: str, stage: str) -> GetSecretValueResponseTypeDef | None:
+    """The version with this staging label, or None if there is none."""
+    try:
+        return client.get_secret_value(SecretId=secret_id, VersionStage=stage)
+    except ClientError as error:
+        if error_code(error) == "ResourceNotFoundException":
+            return None
+        raise
 
 
 def new_password() -> str:

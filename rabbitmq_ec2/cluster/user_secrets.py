@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import uuid
 from collections.abc import Sequence
@@ -13,7 +12,7 @@ from rabbitmq_ec2.cluster.authority import PUBLISHED
 from rabbitmq_ec2.cluster.broker import quoted
 from rabbitmq_ec2.cluster.clock import Clock, parse_stamp
 from rabbitmq_ec2.cluster.declarations import REQUEST
-from rabbitmq_ec2.cluster.node_table import ConditionFailed, Item, Table
+from rabbitmq_ec2.cluster.node_table import Item, Table
 from rabbitmq_ec2.cluster.protocols import STREAM
 from rabbitmq_ec2.cluster.rotation import PROPAGATION, Order, Orders, Rotation, new_password, other_name
 
@@ -79,8 +78,8 @@ class UserOrders(Orders):
 
     def _write(self, name: str, order: Order, condition: str, values: dict[str, str]) -> bool:
         written = super()._write(name, order, condition, values)
-        with contextlib.suppress(ConditionFailed):  # any change to the request wakes the agent
-            self._table.update(REQUEST, put={"rotation": str(uuid.uuid4())}, condition="attribute_exists(#id)")
+        # Any change to the request wakes the agent.
+        self._table.try_update(REQUEST, put={"rotation": str(uuid.uuid4())}, condition="attribute_exists(#id)")
         return written
 
 

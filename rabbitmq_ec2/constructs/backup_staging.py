@@ -3,14 +3,12 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-import aws_cdk as cdk
-from aws_cdk import aws_events as events
 from aws_cdk import aws_iam as iam
 from aws_cdk import aws_lambda as lambda_
-from aws_cdk import aws_logs as logs
 from aws_cdk import aws_s3 as s3
 from constructs import Construct
 
+from rabbitmq_ec2.constructs.function import function_log, function_role, invoke_on_schedule, python_function
 from rabbitmq_ec2.constructs.part import ClusterPart, acknowledge, key_access
 from rabbitmq_ec2.custom_resources import backup_staging as code
 from rabbitmq_ec2.settings.backup import STAGING_MINUTE
@@ -21,9 +19,7 @@ def staging_function(
 ) -> Construct:
     """It has the vault's name, which the alarms' stack imports anyway. `resources` are the ARNs in the backup plan."""
     environment, scope = part.environment_model, Construct(part, "BackupStaging")
-    log_group = logs.LogGroup(
-        scope, "Log", retention=logs.RetentionDays.ONE_MONTH, removal_policy=cdk.RemovalPolicy.DESTROY
-    )
+    log_group = function_log(scope)
     permissions = {
         source.bucket_arn: ["s3:ListBucketVersions"],
         source.arn_for_objects("*"): ["s3:GetObjectVersion"],
@@ -38,51 +34,29 @@ def staging_function(
         iam.PolicyStatement(actions=["cloudwatch:PutMetricData"], resources=["*"], conditions=in_namespace),
         *key_access(environment.region, "s3", environment.kms_key_arn, "kms:Decrypt", "kms:GenerateDataKey"),
     ]
-    role = iam.Role(
-        scope,
-        "Role",
-        assumed_by=iam.ServicePrincipal("lambda.amazonaws.com"),
-        inline_policies={"Staging": iam.PolicyDocument(statements=statements)},
-    )
+    role = function_role(scope, "Staging", statements)
     acknowledge(role, "IAM5[Resource::*]", "Job listings and metrics have no resources.")
     for name in ("Backups", "StagedBackups"):
         acknowledge(role, f"IAM5[Resource::<{part.logical_id(name)}.Arn>/*]", "Keys contain the cluster's ID.")
-    function = lambda_.CfnFunction(
+    function = python_function(
         scope,
-        "Function",
+        role,
+        log_group,
         function_name=vault,
         description=f"Stages the backups of {environment.cluster_name} for AWS Backup, and reports on its jobs",
-        runtime=lambda_.Runtime.PYTHON_3_14.name,
         handler="index.handler",
         code=lambda_.CfnFunction.CodeProperty(zip_file=Path(code.__file__).read_text()),
-        role=role.role_arn,
         memory_size=256,
         timeout=900,
-        logging_config=lambda_.CfnFunction.LoggingConfigProperty(log_group=log_group.log_group_name),
-        environment=lambda_.CfnFunction.EnvironmentProperty(
-            variables={
-                "CLUSTER": environment.cluster_name,
-                "SOURCE": source.bucket_name,
-                "STAGING": staging.bucket_name,
-                "MINUTE_OF_DAY": str(STAGING_MINUTE),
-                "VAULT": vault,
-                "COPY_VAULT": environment.backup.copy_vault_arn or "",
-                "RESOURCES": " ".join(resources),
-            }
-        ),
+        variables={
+            "CLUSTER": environment.cluster_name,
+            "SOURCE": source.bucket_name,
+            "STAGING": staging.bucket_name,
+            "MINUTE_OF_DAY": str(STAGING_MINUTE),
+            "VAULT": vault,
+            "COPY_VAULT": environment.backup.copy_vault_arn or "",
+            "RESOURCES": " ".join(resources),
+        },
     )
-    rule = events.CfnRule(
-        scope,
-        "Schedule",
-        schedule_expression="rate(5 minutes)",
-        targets=[events.CfnRule.TargetProperty(id="staging", arn=function.attr_arn)],
-    )
-    lambda_.CfnPermission(
-        scope,
-        "MayBeCalled",
-        action="lambda:InvokeFunction",
-        function_name=function.attr_arn,
-        principal="events.amazonaws.com",
-        source_arn=rule.attr_arn,
-    )
+    invoke_on_schedule(scope, "Schedule", function, target="staging", every="5 minutes")
     return scope

@@ -1,5 +1,7 @@
 """A connection between two security groups, written out as its two rules."""
 
+from typing import Any
+
 from aws_cdk import aws_ec2 as ec2
 from constructs import Construct
 
@@ -22,23 +24,7 @@ class Connection(Construct):
         purpose: str,
     ) -> None:
         super().__init__(scope, id)
-        ec2.CfnSecurityGroupEgress(
-            self,
-            "Out",
-            group_id=source.security_group_id,
-            destination_security_group_id=destination.security_group_id,
-            ip_protocol="tcp",
-            from_port=port,
-            to_port=port,
-            description=purpose,
-        )
-        ec2.CfnSecurityGroupIngress(
-            self,
-            "In",
-            group_id=destination.security_group_id,
-            source_security_group_id=source.security_group_id,
-            ip_protocol="tcp",
-            from_port=port,
-            to_port=port,
-            description=purpose,
-        )
+        sender, receiver = source.security_group_id, destination.security_group_id
+        rule: dict[str, Any] = {"ip_protocol": "tcp", "from_port": port, "to_port": port, "description": purpose}
+        ec2.CfnSecurityGroupEgress(self, "Out", group_id=sender, destination_security_group_id=receiver, **rule)
+        ec2.CfnSecurityGroupIngress(self, "In", group_id=receiver, source_security_group_id=sender, **rule)

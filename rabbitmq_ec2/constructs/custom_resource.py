@@ -11,11 +11,11 @@ from typing import Any
 import aws_cdk as cdk
 from aws_cdk import aws_iam as iam
 from aws_cdk import aws_lambda as lambda_
-from aws_cdk import aws_logs as logs
 from aws_cdk import aws_s3_assets as s3_assets
 from constructs import Construct
 
 from rabbitmq_ec2.constructs.bundle import read, store
+from rabbitmq_ec2.constructs.function import function_log, function_role, python_function
 from rabbitmq_ec2.constructs.part import ClusterPart, camel
 
 TIMEOUT_SECONDS = 600
@@ -43,9 +43,7 @@ class FunctionResource(Construct):
         timeout_seconds: int = TIMEOUT_SECONDS + 60,
     ) -> None:
         super().__init__(scope, id)
-        log_group = logs.LogGroup(
-            self, "Log", retention=logs.RetentionDays.ONE_MONTH, removal_policy=cdk.RemovalPolicy.DESTROY
-        )
+        log_group = function_log(self)
         allowed = {
             **permissions,
             cdk.Aws.STACK_ID: ["cloudformation:DescribeStacks"],
@@ -53,24 +51,17 @@ class FunctionResource(Construct):
             log_group.log_group_arn: ["logs:CreateLogStream", "logs:PutLogEvents"],
         }
         statements = [iam.PolicyStatement(actions=list(actions), resources=[arn]) for arn, actions in allowed.items()]
-        self.role = iam.Role(
-            self,
-            "Role",
-            assumed_by=iam.ServicePrincipal("lambda.amazonaws.com"),
-            inline_policies={"Handler": iam.PolicyDocument(statements=statements)},
-        )
+        self.role = function_role(self, "Handler", statements)
         paths = ["custom_resources/protocol.py", f"custom_resources/{module}.py", *includes]
         code = s3_assets.Asset(self, "Code", path=str(store(function_archive(paths), "zip")))
-        function = lambda_.CfnFunction(
+        function = python_function(
             self,
-            "Function",
-            runtime=lambda_.Runtime.PYTHON_3_14.name,
+            self.role,
+            log_group,
             handler=f"rabbitmq_ec2.custom_resources.{module}.handler",
             code=lambda_.CfnFunction.CodeProperty(s3_bucket=code.s3_bucket_name, s3_key=code.s3_object_key),
-            role=self.role.role_arn,
             memory_size=512,
             timeout=TIMEOUT_SECONDS,
-            logging_config=lambda_.CfnFunction.LoggingConfigProperty(log_group=log_group.log_group_name),
         )
         self._pin(function)
         self.function_arn = function.attr_arn

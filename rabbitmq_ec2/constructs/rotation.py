@@ -2,17 +2,16 @@
 
 from collections.abc import Mapping
 
-import aws_cdk as cdk
 from aws_cdk import aws_dynamodb as dynamodb
 from aws_cdk import aws_iam as iam
 from aws_cdk import aws_lambda as lambda_
-from aws_cdk import aws_logs as logs
 from aws_cdk import aws_s3_assets as s3_assets
 from aws_cdk import aws_secretsmanager as secretsmanager
 from constructs import Construct
 
 from rabbitmq_ec2.constructs.bundle import store
 from rabbitmq_ec2.constructs.custom_resource import function_archive
+from rabbitmq_ec2.constructs.function import function_log, function_role, python_function
 from rabbitmq_ec2.constructs.part import key_access
 from rabbitmq_ec2.constructs.secrets import acknowledge_user_secrets, user_secrets_arn
 from rabbitmq_ec2.custom_resources.secret_rotation import TIME_LIMIT_SECONDS
@@ -20,7 +19,7 @@ from rabbitmq_ec2.settings.environment import Environment
 
 
 class ScheduledRotation(Construct):
-    """Rotates each secret every `secrets.rotation_days` days, as `python -m operations rotate` does.
+    """Rotates each secret every `secrets.rotation_days` days, as `rabbitmq-ec2 rotate` does.
 
     The function is in no VPC: it talks to Secrets Manager and the node table, and the nodes do the rest.
     """
@@ -36,62 +35,41 @@ class ScheduledRotation(Construct):
         table: dynamodb.ITable,
     ) -> None:
         super().__init__(scope, id)
-        log_group = logs.LogGroup(
-            self, "Log", retention=logs.RetentionDays.ONE_MONTH, removal_policy=cdk.RemovalPolicy.DESTROY
-        )
+        log_group = function_log(self)
         arns = [secret.secret_arn for secret in secrets.values()]
-        role = iam.Role(
-            self,
-            "Role",
-            assumed_by=iam.ServicePrincipal("lambda.amazonaws.com"),
-            description=f"Rotates the secrets of {environment.cluster_name}",
-            inline_policies={
-                "Rotation": iam.PolicyDocument(
-                    statements=[
-                        iam.PolicyStatement(
-                            actions=[
-                                "secretsmanager:GetSecretValue",
-                                "secretsmanager:PutSecretValue",
-                                "secretsmanager:UpdateSecretVersionStage",
-                            ],
-                            resources=[*arns, user_secrets_arn(environment)],
-                        ),
-                        *key_access(
-                            environment.region,
-                            "secretsmanager",
-                            environment.kms_key_arn,
-                            "kms:Decrypt",
-                            "kms:GenerateDataKey",
-                        ),
-                        iam.PolicyStatement(
-                            actions=["dynamodb:GetItem", "dynamodb:UpdateItem"], resources=[table.table_arn]
-                        ),
-                        iam.PolicyStatement(
-                            actions=["logs:CreateLogStream", "logs:PutLogEvents"], resources=[log_group.log_group_arn]
-                        ),
-                    ]
-                )
-            },
-        )
+        key_actions = ("kms:Decrypt", "kms:GenerateDataKey")
+        statements = [
+            iam.PolicyStatement(
+                actions=[
+                    "secretsmanager:GetSecretValue",
+                    "secretsmanager:PutSecretValue",
+                    "secretsmanager:UpdateSecretVersionStage",
+                ],
+                resources=[*arns, user_secrets_arn(environment)],
+            ),
+            *key_access(environment.region, "secretsmanager", environment.kms_key_arn, *key_actions),
+            iam.PolicyStatement(actions=["dynamodb:GetItem", "dynamodb:UpdateItem"], resources=[table.table_arn]),
+            iam.PolicyStatement(
+                actions=["logs:CreateLogStream", "logs:PutLogEvents"], resources=[log_group.log_group_arn]
+            ),
+        ]
+        role = function_role(self, "Rotation", statements, f"Rotates the secrets of {environment.cluster_name}")
         acknowledge_user_secrets(role, environment)
-        code = s3_assets.Asset(self, "Code", path=str(store(packed_function(), "zip")))
-        function = lambda_.CfnFunction(
+        packed = function_archive(["cluster", "custom_resources/secret_rotation.py"])
+        code = s3_assets.Asset(self, "Code", path=str(store(packed, "zip")))
+        function = python_function(
             self,
-            "Function",
+            role,
+            log_group,
             function_name=function_name(environment),
             description=f"Orders new secrets for {environment.cluster_name}; its nodes take them",
-            runtime=lambda_.Runtime.PYTHON_3_14.name,
             handler="rabbitmq_ec2.custom_resources.secret_rotation.handler",
             code=lambda_.CfnFunction.CodeProperty(s3_bucket=code.s3_bucket_name, s3_key=code.s3_object_key),
-            role=role.role_arn,
             timeout=TIME_LIMIT_SECONDS,
-            logging_config=lambda_.CfnFunction.LoggingConfigProperty(log_group=log_group.log_group_name),
-            environment=lambda_.CfnFunction.EnvironmentProperty(
-                variables={
-                    "TABLE": table.table_name,
-                    "NODES": ",".join(node.name for node in environment.nodes),
-                }
-            ),
+            variables={
+                "TABLE": table.table_name,
+                "NODES": ",".join(node.name for node in environment.nodes),
+            },
         )
         allowed = lambda_.CfnPermission(
             self,
@@ -116,8 +94,3 @@ class ScheduledRotation(Construct):
 def function_name(environment: Environment) -> str:
     """Known to its alarm, in another stack."""
     return f"{environment.cluster_name}-rotation"
-
-
-def packed_function() -> bytes:
-    """The rotation function's Lambda archive."""
-    return function_archive(["cluster", "custom_resources/secret_rotation.py"])

@@ -7,13 +7,13 @@ there would be no second one.
 from pathlib import Path
 
 import aws_cdk as cdk
-from aws_cdk import aws_events as events
 from aws_cdk import aws_iam as iam
 from aws_cdk import aws_lambda as lambda_
 from aws_cdk import aws_logs as logs
 from aws_cdk import aws_sns as sns
 from constructs import Construct
 
+from rabbitmq_ec2.constructs.function import function_log, function_role, invoke_on_schedule, python_function
 from rabbitmq_ec2.constructs.part import acknowledge, key_access
 from rabbitmq_ec2.settings.efs import ThroughputGuard as Settings
 
@@ -34,45 +34,26 @@ class ThroughputGuard(Construct):
         topic: sns.ITopic,
     ) -> None:
         super().__init__(scope, id)
-        log_group = logs.LogGroup(
-            self, "Log", retention=logs.RetentionDays.ONE_MONTH, removal_policy=cdk.RemovalPolicy.DESTROY
-        )
-        function = lambda_.CfnFunction(
+        log_group = function_log(self)
+        function = python_function(
             self,
-            "Function",
+            self._role(cluster_name, file_system_id, topic, log_group),
+            log_group,
             description=f"Provisions more EFS throughput for {cluster_name} when writes come near the limit",
-            runtime=lambda_.Runtime.PYTHON_3_14.name,
             handler="index.handler",
             code=lambda_.CfnFunction.CodeProperty(zip_file=CODE.read_text()),
-            role=self._role(cluster_name, file_system_id, topic, log_group).role_arn,
             timeout=30,
-            logging_config=lambda_.CfnFunction.LoggingConfigProperty(log_group=log_group.log_group_name),
-            environment=lambda_.CfnFunction.EnvironmentProperty(
-                variables={
-                    "CLUSTER": cluster_name,
-                    "FILE_SYSTEM": file_system_id,
-                    "TOPIC": topic.topic_arn,
-                    "CEILING_MIBPS": str(settings.ceiling_mibps),
-                    "ABOVE_PERCENT": str(settings.above_percent),
-                    "MINUTES": str(settings.minutes),
-                }
-            ),
+            variables={
+                "CLUSTER": cluster_name,
+                "FILE_SYSTEM": file_system_id,
+                "TOPIC": topic.topic_arn,
+                "CEILING_MIBPS": str(settings.ceiling_mibps),
+                "ABOVE_PERCENT": str(settings.above_percent),
+                "MINUTES": str(settings.minutes),
+            },
         )
-        rule = events.CfnRule(
-            self,
-            "EveryMinute",
-            description=f"Has the throughput of {cluster_name}'s file system looked at",
-            schedule_expression="rate(1 minute)",
-            targets=[events.CfnRule.TargetProperty(id="guard", arn=function.attr_arn)],
-        )
-        lambda_.CfnPermission(
-            self,
-            "MayBeCalled",
-            action="lambda:InvokeFunction",
-            function_name=function.attr_arn,
-            principal="events.amazonaws.com",
-            source_arn=rule.attr_arn,
-        )
+        description = f"Has the throughput of {cluster_name}'s file system looked at"
+        invoke_on_schedule(self, "EveryMinute", function, target="guard", every="1 minute", description=description)
         self.function_name = function.ref
 
     def _role(self, cluster_name: str, file_system_id: str, topic: sns.ITopic, log_group: logs.LogGroup) -> iam.Role:
@@ -91,13 +72,7 @@ class ThroughputGuard(Construct):
             statements.append(iam.PolicyStatement(actions=key_actions, resources=[topic.master_key.key_arn]))
         else:  # an existing topic's key is unknown
             statements += key_access(cdk.Stack.of(self).region, "sns", "*", *key_actions)
-        role = iam.Role(
-            self,
-            "Role",
-            assumed_by=iam.ServicePrincipal("lambda.amazonaws.com"),
-            description=f"Provisions EFS throughput for {cluster_name}",
-            inline_policies={"Throughput": iam.PolicyDocument(statements=statements)},
-        )
+        role = function_role(self, "Throughput", statements, f"Provisions EFS throughput for {cluster_name}")
         acknowledge(
             role,
             "IAM5[Resource::*]",

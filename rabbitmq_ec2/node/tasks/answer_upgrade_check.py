@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-
-from rabbitmq_ec2.cluster.node_table import ConditionFailed
 from rabbitmq_ec2.cluster.upgrade import READINESS_ITEM, readiness_blockers
 from rabbitmq_ec2.node.host import Host
 
@@ -21,5 +18,5 @@ class AnswerUpgradeCheck:
         if item is None or "blockers" in item:
             return
         answer = {"blockers": list(readiness_blockers(self._host.broker("administrator")))}
-        with contextlib.suppress(ConditionFailed):  # a newer request gets its own answer
-            table.update(READINESS_ITEM, put=answer, condition="#request = :asked", values={"asked": item["request"]})
+        # A newer request gets its own answer.
+        table.try_update(READINESS_ITEM, put=answer, condition="#request = :asked", values={"asked": item["request"]})

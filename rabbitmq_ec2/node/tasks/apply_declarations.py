@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 
 from rabbitmq_ec2.cluster.applied_objects import LEDGER, Ledger
 from rabbitmq_ec2.cluster.declarations import REQUEST, Revision
 from rabbitmq_ec2.cluster.errors import Conflict, NotYet
 from rabbitmq_ec2.cluster.health import has_majority
-from rabbitmq_ec2.cluster.node_table import ConditionFailed, Item
+from rabbitmq_ec2.cluster.node_table import Item
 from rabbitmq_ec2.cluster.rotation import PROPAGATION
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
@@ -122,5 +121,5 @@ class ApplyDeclarations:
             if now - self._failing_since < (REFUSED_SECONDS if all(p.is_final for p in problems) else FAILING_SECONDS):
                 return
         answer = {"problems": [problem.text for problem in problems[:MAX_PROBLEMS]]}
-        with contextlib.suppress(ConditionFailed):  # a newer request gets its own answer
-            self._host.table.update(REQUEST, put=answer, condition="#revision = :id", values={"id": self._revision})
+        # A newer request gets its own answer.
+        self._host.table.try_update(REQUEST, put=answer, condition="#revision = :id", values={"id": self._revision})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import asdict
 from typing import Any
 
@@ -10,7 +9,7 @@ from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES
 from rabbitmq_ec2.cluster.backup.state import INTERVAL_TAG, REQUEST, read_state
 from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.health import has_majority
-from rabbitmq_ec2.cluster.node_table import ConditionFailed, Item
+from rabbitmq_ec2.cluster.node_table import Item
 from rabbitmq_ec2.node.backup.take import setting, take
 from rabbitmq_ec2.node.host import Host
 
@@ -66,9 +65,8 @@ class BackUpMessages:
 
     def _answer(self, request: Item) -> None:
         def report(**fields: Any) -> None:
-            with suppress(ConditionFailed):  # a newer request gets its own answer
-                asked = {"asked": request["request"]}
-                self._host.table.update(REQUEST, put=fields, condition="#request = :asked", values=asked)
+            asked = {"asked": request["request"]}  # a newer request gets its own answer
+            self._host.table.try_update(REQUEST, put=fields, condition="#request = :asked", values=asked)
 
         report(progress=0)
         report(result=asdict(take(self._host, request["kind"], lambda size: report(progress=size))))

@@ -11,7 +11,6 @@ import contextlib
 from rabbitmq_ec2.cluster.consul import RAFT_PORT, node_id
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.journal import log
-from rabbitmq_ec2.cluster.node_table import ConditionFailed
 from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.node.host import Host
 
@@ -31,9 +30,8 @@ class ForgetRaftServer:
                     continue
                 if consul.remove_raft_server(node_id(node)):
                     log.info("rebuilding %s: removed its Consul server from the Raft peers", node)
-                    with contextlib.suppress(ConditionFailed):  # the request is obsolete
-                        put, values = {"left_raft": order.rebuild}, {"rebuild": order.rebuild}
-                        table.update(f"node/{node}", put=put, condition="#rebuild = :rebuild", values=values)
+                    put, values = {"left_raft": order.rebuild}, {"rebuild": order.rebuild}  # unless it is obsolete
+                    table.try_update(f"node/{node}", put=put, condition="#rebuild = :rebuild", values=values)
 
     def _dead_servers(self) -> list[str]:
         consul = self._host.consul
