@@ -194,13 +194,11 @@ class Network:
 
         Its hosts still reach each other and their own metadata service. Their connections see no error, only silence.
         """
-        self._subnets_of(az)
         self.heal(az)
         _ip(self.namespace, *(f"rule add {rule}" for rule in self._cut_rules(az)))
 
     def cut_links(self, az: str) -> None:
         """Cut only the ways between a zone and the others. AWS and the load balancers reach all."""
-        self._subnets_of(az)
         self.heal(az)
         _ip(self.namespace, *(f"rule add {rule}" for rule in self._cut_link_rules(az)))
 

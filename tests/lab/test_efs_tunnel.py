@@ -48,6 +48,6 @@ def test_an_instance_shuts_down_in_order_without_waiting_for_a_dead_mount(lab: L
     assert init
     begun = time.monotonic()
     init.send(HALT)
-    assert init.wait(40), host.console()[-2000:]
+    assert init.wait(40), host.paths.console(instance_id).read_text(errors="replace")[-2000:]
     print(f"down after {time.monotonic() - begun:.1f} s")
     wait_until_ready(lab, lambda nodes: all(node.instance_id != instance_id for node in nodes))

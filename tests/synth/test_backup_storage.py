@@ -214,10 +214,16 @@ def test_every_way_to_miss_the_vault_fires_an_alarm_until_a_job_succeeds(aws, cl
         alarms.evaluate(aws.emulator._cloudwatch, minute, at_once=False)
         return {one.name.partition("stale-backup-")[2] for one in aws.emulator.alarms() if one.state == "ALARM"}
 
-    def next_day(*, runs=True, **outcome):
+    def next_day(*, runs=True, end_as=""):
+        def end_without_a_recovery_point(run, _plan, rule):
+            run._job("Backup", BackupVaultName=rule["TargetBackupVault"])["State"] = end_as
+
         clock[0] += timedelta(days=1)
-        if runs:
-            backup.run_plans(HOME, clock[0], at_once=True, **outcome)
+        with pytest.MonkeyPatch.context() as patch:
+            if end_as:
+                patch.setattr(backup._Run, "back_up", end_without_a_recovery_point)
+            if runs:
+                backup.run_plans(HOME, clock[0], at_once=True)
         in_process(cluster, clock[0])
         at_once = firing()
         clock[0] += timedelta(minutes=4)

@@ -111,11 +111,8 @@ def recovery_points(region: str) -> dict[str, RecoveryPoint]:
     return {arn: point for points in store(region, "points").values() for arn, point in points.items()}
 
 
-def run_plans(region: str, now: datetime, *, at_once: bool = False, end_as: str = "") -> list[dict[str, Any]]:
-    """Run the daily rules of this minute, or all `at_once`, and delete expired recovery points. Returns the jobs.
-
-    `end_as`: a state, such as EXPIRED or ABORTED, in which the backup jobs end without a recovery point.
-    """
+def run_plans(region: str, now: datetime, *, at_once: bool = False) -> list[dict[str, Any]]:
+    """Run the daily rules of this minute, or all `at_once`, and delete expired recovery points. Returns the jobs."""
     jobs: list[dict[str, Any]] = []
     for selection in store(region, Selection.TYPE).values():
         plan, chosen = store(region, Plan.TYPE)[selection["BackupPlanId"]]["BackupPlan"], selection["BackupSelection"]
@@ -124,7 +121,7 @@ def run_plans(region: str, now: datetime, *, at_once: bool = False, end_as: str 
                 for arn in chosen["Resources"]:
                     if arn.startswith("arn:aws:s3:"):
                         run = _Run(region, chosen["IamRoleArn"], arn, now, jobs)
-                        run.back_up(plan["BackupPlanName"], rule, end_as)
+                        run.back_up(plan["BackupPlanName"], rule)
     for points in store(region, "points").values():
         for arn in [arn for arn, point in points.items() if point.expires <= now]:
             del points[arn]
@@ -141,13 +138,10 @@ class _Run:
     now: datetime
     jobs: list[dict[str, Any]]
 
-    def back_up(self, plan: str, rule: dict[str, Any], end_as: str) -> None:
+    def back_up(self, plan: str, rule: dict[str, Any]) -> None:
         vault = rule["TargetBackupVault"]
         job = self._job("Backup", BackupVaultName=vault)
         bucket = s3_backends[ACCOUNT]["aws"].buckets.get(self.resource.rpartition(":")[2])
-        if end_as:
-            job["State"] = end_as
-            return
         if not (bucket and bucket.is_versioned and is_allowed(self.region, self.role, "s3:ListBucket", bucket)):
             job |= {"State": "FAILED", "StatusMessage": "The bucket is missing, unversioned or cannot be listed."}
             return

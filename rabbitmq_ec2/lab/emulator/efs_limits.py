@@ -46,17 +46,17 @@ def permitted(system: FileSystem) -> float:
     return BURST * max(1.0, stored / TIB) if credits_of(system) > 0 else max(LEAST_BASELINE, EARNED * stored)
 
 
-def measure(system: FileSystem, used: Usage, seconds: float = 60) -> Mapping[str, float]:
-    """Its metrics by their names, after it did `used` in so many seconds."""
+def measure(system: FileSystem, used: Usage) -> Mapping[str, float]:
+    """Its metrics by their names, after it did `used` in a minute."""
     mode = system.throughput_mode
     reads, writes = OPERATIONS[mode]
     found = {
         "MeteredIOBytes": used.metered,
-        "PercentIOLimit": 100 * (used.reads / reads + used.writes / writes) / seconds,
+        "PercentIOLimit": 100 * (used.reads / reads + used.writes / writes) / 60,
     }
     if mode == "bursting":
         system._lab_stored = used.stored  # type: ignore[attr-defined]  # underscored, like `_lab_credits`
-        credits = credits_of(system) + EARNED * used.stored * seconds - used.metered
+        credits = credits_of(system) + EARNED * used.stored * 60 - used.metered
         set_credits(system, min(max(0.0, credits), MOST_CREDITS * max(1.0, used.stored / TIB)))
         found["BurstCreditBalance"] = credits_of(system)
     return {**found, "PermittedThroughput": permitted(system)}

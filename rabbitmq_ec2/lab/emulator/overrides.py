@@ -6,7 +6,7 @@ newer moto that has renamed something, or has learnt something.
 
 import pkgutil
 from collections.abc import Callable
-from functools import wraps
+from functools import cache, wraps
 from importlib import import_module
 from inspect import getattr_static, isfunction
 from pathlib import Path
@@ -20,7 +20,6 @@ Owner = type | ModuleType
 Effect = TypeVar("Effect", bound=Callable[[Any, dict[str, Any]], None])
 
 _changes: list[tuple[Owner, str, Any, bool]] = []
-_installed = False
 
 
 def replaces(owner: Owner, name: str) -> Callable[[T], T]:
@@ -94,11 +93,9 @@ def completes(kind: type, *, updates: bool = False) -> Callable[[Effect], Effect
     return register
 
 
+@cache
 def install() -> None:
     """Change moto. For the rest of this process, once: moto's backends are global too."""
-    global _installed
-    if _installed:
-        return
     for module in pkgutil.walk_packages([str(Path(__file__).parent)], f"{__package__}."):
         import_module(module.name)  # each registers its changes
     wrong = [f"{owner.__name__}.{name}" for owner, name, _, exists in _changes if hasattr(owner, name) != exists]
@@ -109,4 +106,3 @@ def install() -> None:
     # moto remembers which CloudFormation types there are; by now there are more.
     for cached in (parsing.get_model_list, parsing.get_model_map, parsing.get_name_type_map):
         cached.cache_clear()
-    _installed = True

@@ -56,11 +56,6 @@ class HostSpec:
         """The name EC2 gives an instance, from its address. The node renames itself when it boots."""
         return network.private_name(self.address)
 
-    @property
-    def mac(self) -> str:
-        """Hardware address of its only interface."""
-        return network.mac_of(self.address)
-
 
 _SPEC = TypeAdapter(HostSpec)
 
@@ -235,13 +230,6 @@ class Host:
     def state(self) -> str:
         """For people: `up`, `frozen` or `down`."""
         return "frozen" if self.frozen else "up" if self.alive else "down"
-
-    def console(self) -> str:
-        """All that the host wrote to its console; user-data's output is there too."""
-        try:
-            return self.paths.console(self.spec.instance_id).read_text(errors="replace")
-        except FileNotFoundError:
-            return ""
 
     def enter_command(self, argv: Sequence[str]) -> list[str]:
         """The command which runs `argv` on this host as root, in all its namespaces; for a terminal or a pipe."""

@@ -260,8 +260,3 @@ class MetadataService:
         if server := self._servers.pop(instance_id, None):
             server.shutdown()
             server.server_close()
-
-    def close(self) -> None:
-        """Withdraw all."""
-        for instance_id in list(self._servers):
-            self.withdraw(instance_id)

@@ -151,7 +151,8 @@ def machine() -> Iterator[Machine]:
         yield made
     finally:
         clean(paths)
-        metadata.close()
+        for instance_id in instances:
+            metadata.withdraw(instance_id)
         emulator.shutdown()
         emulator.server_close()
     assert leftovers(paths) == []
@@ -161,7 +162,7 @@ def view(spec: HostSpec) -> InstanceView:
     return InstanceView(
         instance_id=spec.instance_id,
         address=str(spec.address),
-        mac=spec.mac,
+        mac=mac_of(spec.address),
         availability_zone=spec.az,
         region="eu-west-1",
         account="123456789012",
@@ -373,7 +374,7 @@ def test_a_graceful_stop_lets_services_end_in_order(machine: Machine) -> None:
 
     assert (machine.paths.efs / "proof/stopped").exists()
     assert not host.alive
-    assert "Reached target" in host.console()
+    assert "Reached target" in machine.paths.console(host.spec.instance_id).read_text(errors="replace")
 
 
 def test_what_a_crashed_lab_left_is_found_and_named(machine: Machine) -> None:

@@ -61,7 +61,7 @@ class Service:
         return self.request("GET", path, {TOKEN: token or self.token()})
 
     def close(self) -> None:
-        self._service.close()
+        self._service.withdraw(VIEW.instance_id)
 
 
 @dataclass(frozen=True)

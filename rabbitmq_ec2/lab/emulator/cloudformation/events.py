@@ -14,7 +14,7 @@ class ResourceError(Exception):
 
     def __init__(self, logical_id: str, kind: str, reason: str) -> None:
         super().__init__(f"{logical_id} ({kind}): {reason}")
-        self.logical_id, self.kind, self.reason = logical_id, kind, reason
+        self.logical_id, self.reason = logical_id, reason
 
 
 def add_event(stack: Stack, logical_id: str, kind: str, status: str, reason: str | None = None) -> None:
