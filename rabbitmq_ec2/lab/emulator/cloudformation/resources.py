@@ -1,4 +1,4 @@
-"""CloudFormation types which moto lacks: secrets and alarms.
+"""CloudFormation types which moto lacks: secrets, alarms and lifecycle hooks.
 
 Each is a class that moto finds because it is a `CloudFormationModel`. `Resource` says what it has to have.
 """
@@ -6,6 +6,7 @@ Each is a class that moto finds because it is a `CloudFormationModel`. `Resource
 import json
 from typing import Any, ClassVar, Self
 
+from moto.autoscaling.models import autoscaling_backends
 from moto.cloudwatch.models import Dimension, Metric, MetricDataQuery, MetricStat, cloudwatch_backends
 from moto.core.common_models import CloudFormationModel
 from moto.secretsmanager.models import FakeSecret, SecretsManagerBackend, secretsmanager_backends
@@ -199,6 +200,25 @@ class CompositeAlarm(Alarm, CloudFormationModel):
     """An alarm on the states of others."""
 
     TYPE = "AWS::CloudWatch::CompositeAlarm"
+
+
+class LifecycleHook(Resource, CloudFormationModel):
+    """A lifecycle hook outside of its group."""
+
+    TYPE, NAME = "AWS::AutoScaling::LifecycleHook", "LifecycleHookName"
+
+    def update(self, properties: dict[str, Any]) -> None:
+        self.group = properties["AutoScalingGroupName"]
+        autoscaling_backends[self.account][self.region].create_lifecycle_hook(
+            self.physical_resource_id,
+            self.group,
+            properties["LifecycleTransition"],
+            int(properties.get("HeartbeatTimeout", 3600)),
+            properties.get("DefaultResult", "ABANDON"),
+        )
+
+    def remove(self) -> None:
+        autoscaling_backends[self.account][self.region].delete_lifecycle_hook(self.group, self.physical_resource_id)
 
 
 class Unmodelled(Resource, CloudFormationModel):
