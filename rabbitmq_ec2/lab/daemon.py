@@ -45,7 +45,7 @@ class Daemon:
         self._paths = paths = LabPaths.of(environment)
         for directory in (paths.state, paths.logs, paths.efs, paths.hosts):
             directory.mkdir(parents=True, exist_ok=True)
-        paths.state.chmod(0o755)
+        paths.state.chmod(0o700)
         self._recipe = recipe_of(environment)
         self._pki = pki.issue(paths)
         self._host_files = HostFiles()

@@ -86,3 +86,7 @@ def test_no_password_can_be_read_between_load_balancers_and_nodes(lab: Lab) -> N
     with seen(lab) as was_seen:  # what a listener would find without TLS
         log_in(lab, "amqp-endpoint", None)
         assert was_seen(user.password.encode())
+
+
+def test_other_users_of_the_machine_cannot_reach_the_hosts_disks(lab):
+    assert lab.paths.state.stat().st_mode & 0o777 == 0o700

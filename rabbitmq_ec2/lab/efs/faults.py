@@ -43,6 +43,7 @@ class NodeStorage:
         run(["mount", "--make-private", behind])
         self._mode_file.parent.mkdir(exist_ok=True)
         self._mode_file.write_text(Mode.NORMAL)
+        no_lease_switch(self._mode_file).unlink(missing_ok=True)
         if not lease:
             no_lease_switch(self._mode_file).touch()
         log = self._paths.logs / f"efs-{self._node}.log"
