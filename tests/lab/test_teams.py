@@ -225,7 +225,8 @@ def test_removal_revokes_users_and_keeps_messages(teams, lab):
     assert teams.broker.peek(ODD, "plain")
     assert not teams.broker.is_bound("billing", "amq.headers", "old")
     assert [teams.broker.has(f"policies/billing/{name}") for name in ("ttl", "manual")] == [False, True]
-    assert teams.broker.get("vhost-limits/billing")[0]["value"] == {"max-connections": 50}
+    default = teams.settings["virtual_host_limits"]["max_queues"] + 3  # with the dead-letter queues
+    assert teams.broker.get("vhost-limits/billing")[0]["value"] == {"max-connections": 50, "max-queues": default}
     shown = operations(lab, "status").stdout
     assert "orphaned: queue old in billing" in shown
     assert f"orphaned: virtual host {ODD}" in shown
