@@ -181,6 +181,7 @@ def test_a_draft_of_the_running_cluster_deploys_and_changes_nothing(project):
     for path, body in {
         "vhosts/legacy": {"description": "Billing"},
         "vhost-limits/legacy/max-queues": {"value": 20},
+        "vhost-limits/legacy/max-connections": {"value": 30},  # or the deployment would add virtual_host_limits
         "queues/legacy/bills": {"durable": True, "arguments": {"x-queue-type": "classic"}},
         "policies/legacy/ttl": {"pattern": "^bills$", "definition": {"message-ttl": 5000}},
         "users/bills": {"password": "old", "tags": "management"},
