@@ -101,7 +101,7 @@ def test_a_bundle_that_cannot_boot_stops_at_the_first_node_and_is_rolled_back(la
     first, *others = (node.name for node in lab.environment.nodes)
     told = events(lab, since)
     assert any(f"{first}: identity: this bundle" in reason for _, _, reason in told)
-    assert not any("Group" in logical for logical, _, _ in told)
+    assert not any(logical.endswith("Group") for logical, _, _ in told)  # only their launch templates change
     now = {node.name: node.instance_id for node in nodes}
     assert now[first] != before[first]
     logs = [(line.instance_id, line.message) for _, line in read(lab.deployment, Search(node=first), since)]
