@@ -21,7 +21,9 @@ class NodeStorage:
         self._paths, self._node = paths, node
         self._mode_file = paths.state / "efs-mode" / node
         # Asks nothing of the directories themselves: while a file system stalls, even `stat` would wait.
-        found = {Path(os.path.normpath(link.parent / os.readlink(link))) for link in paths.efs.glob("*/fsap-*")}
+        links = sorted(paths.efs.glob("*/fsap-*"), key=lambda link: -link.lstat().st_mtime_ns)
+        # The newest first: the links of a deleted file system stay, and show directories of the same names.
+        found = [Path(os.path.normpath(link.parent / os.readlink(link))) for link in links]
         directory = next((path for path in found if path.name == node), None)
         if directory is None:
             raise LabError(f"{node}: none of the access points shows its directory: {sorted(map(str, found))}")

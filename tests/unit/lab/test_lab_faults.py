@@ -1,5 +1,6 @@
 """The lab's faults: that they come at the same moment, and that ending one does not depend on what it broke."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -30,6 +31,14 @@ def test_a_nodes_directory_is_found_without_asking_its_file_system(paths: LabPat
     assert NodeStorage(paths, "q-a")._directory == gone
     with pytest.raises(LabError, match="q-x: none of the access points"):
         NodeStorage(paths, "q-x")
+
+
+@pytest.mark.parametrize("newest", ["fs-1", "fs-2"])
+def test_faults_reach_the_file_system_that_replaced_a_deleted_one(paths, newest):
+    (paths.efs / "fs-2").mkdir()
+    (paths.efs / "fs-2" / "fsap-0").symlink_to("root/nodes/q-a")
+    os.utime(paths.efs / newest / "fsap-0", (2**32, 2**32), follow_symlinks=False)
+    assert NodeStorage(paths, "q-a")._directory == paths.efs / newest / "root/nodes/q-a"
 
 
 def test_power_is_cut_on_all_nodes_at_the_same_moment(monkeypatch: pytest.MonkeyPatch, paths: LabPaths) -> None:
