@@ -7,7 +7,6 @@ from pathlib import Path
 from rich.table import Column, Table
 
 from rabbitmq_ec2.operations.drill.result import Result
-from rabbitmq_ec2.operations.drill.timeline import timeline
 from rabbitmq_ec2.operations.drill.traffic import BALANCED, DIRECT
 from rabbitmq_ec2.pages import render
 from rabbitmq_ec2.terminal import Text, plain_table
@@ -41,9 +40,7 @@ def page(cluster: str, results: Sequence[Result]) -> str:
     """The same table and every drill's timeline, as one HTML document."""
     passed = sum(not result.failures for result in results)
     heading = {"title": f"Drills of {cluster}", "summary": f"{passed} of {len(results)} as expected."}
-    return render(
-        "drills", **heading, results=results, columns=COLUMNS, cells=_cells, seconds=_seconds, timeline=timeline
-    )
+    return render("drills", **heading, results=results, columns=COLUMNS, cells=_cells, seconds=_seconds)
 
 
 def _cells(result: Result) -> list[str]:

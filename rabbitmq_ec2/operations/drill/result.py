@@ -1,6 +1,7 @@
 """What a drill showed, and whether that was as expected."""
 
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 from rabbitmq_ec2.operations.drill.accounting import History
@@ -45,6 +46,13 @@ class Result:
         """Confirmed messages that never came from quorum queues, over all clients."""
         return sum(len(account.missing) for account in self.accounts.values())
 
+    @cached_property
+    def picture(self) -> str:
+        """The timeline of the finished drill. It is kept, because the report is rewritten after every drill."""
+        from rabbitmq_ec2.operations.drill.timeline import timeline  # here, because it loads matplotlib
+
+        return timeline(self.accounts, self.samples, self.marks, self.began, self.ended)
+
     def by_type(self) -> dict[str, dict[str, int]]:
         """Confirmed messages by queue type. `unreadable`: their queue took no consumer, so they may still exist."""
         confirmed = sum(account.confirmed for account in self.accounts.values())
@@ -71,7 +79,7 @@ class Result:
             gap = self.gap(kind)
             if limit is not None and gap is not None and gap > limit:
                 self.failures.append(f"gap of {gap:.1f} s, {limit:g} s allowed ({kind})")
-        if (wanted := self.drill.min_rate) is not None:
+        if (wanted := self.drill.min_rate) is not None and self.marks:  # a fault can fail before its first mark
             for kind, found in self.accounts.items():
                 if (share := self.share_of_rate(found)) < wanted:
                     self.failures.append(f"{share:.0%} of the usual confirmations, {wanted:.0%} wanted ({kind})")

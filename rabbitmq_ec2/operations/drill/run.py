@@ -5,6 +5,10 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from botocore.exceptions import BotoCoreError, ClientError
+from pika.exceptions import AMQPError
+
+from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.drill.catalog import Drill
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
@@ -58,11 +62,18 @@ def run_drill(
         return result
 
 
-def _replace_cluster(cluster: WatchedCluster, result: Result) -> Result:
+def _inject(cluster: WatchedCluster, result: Result) -> None:
+    """An error of the broker or of AWS fails this drill, and the next ones still run."""
     try:
         result.drill.fault(cluster, result.options)
     except OperationError as error:
         result.failures.append(error.message)
+    except (NotYet, AMQPError, OSError, BotoCoreError, ClientError) as error:
+        result.failures.append(f"the fault ended early: {error!r}")
+
+
+def _replace_cluster(cluster: WatchedCluster, result: Result) -> Result:
+    _inject(cluster, result)
     result.recovered = {"serving": cluster.figures.get("seconds_to_serve")}
     result.accounts, result.figures, result.marks = cluster.accounts, cluster.figures, cluster.marks
     result.samples, result.ended = [sample for sample in cluster.samples if sample.at >= result.began], time.time()
@@ -89,10 +100,7 @@ def _wait_flowing(traffic: Traffic) -> None:
 
 def _break_and_recover(cluster: WatchedCluster, result: Result) -> None:
     """Recovery counts from the fault's last mark: its end, or the last replacement's launch."""
-    try:
-        result.drill.fault(cluster, result.options)
-    except OperationError as error:
-        result.failures.append(error.message)
+    _inject(cluster, result)
     over = cluster.marks[-1].at if cluster.marks else time.time()
     recovery = cluster.wait_healthy(AFTER_LIMIT)
     result.recovered = {

@@ -126,3 +126,11 @@ def test_the_tables_have_a_row_a_drill_with_fault_figures_and_verdict() -> None:
     Console(file=out, width=250).print(result_table(found))
     assert "replaced after 45 s" in out.getvalue()
     assert "as expected" in out.getvalue()
+
+
+def test_a_timeline_is_drawn_once_although_the_report_is_written_after_every_drill(monkeypatch):
+    drawn = []
+    monkeypatch.setattr("rabbitmq_ec2.operations.drill.timeline.picture", lambda *_: drawn.append(1) or "<svg/>")
+    results = [result(), result()]
+    page("q", results[:1])
+    assert (page("q", results).count("<svg/>"), len(drawn)) == (2, 2)

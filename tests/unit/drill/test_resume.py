@@ -36,7 +36,7 @@ def drills(tmp_path, monkeypatch):
     found = Drills(tmp_path / "report")
     monkeypatch.setattr(command, "run_drill", found.run_drill)
     monkeypatch.setattr(command, "Deployment", lambda environment: None)
-    monkeypatch.setattr("rabbitmq_ec2.operations.drill.report.timeline", lambda *drawn: repr(drawn))
+    monkeypatch.setattr("rabbitmq_ec2.operations.drill.timeline.timeline", lambda *drawn: repr(drawn))
     return found
 
 
