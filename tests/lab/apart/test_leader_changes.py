@@ -13,7 +13,8 @@ from tests.lab.apart.brokers import API, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
-LED_BY_3 = "[Name || {Name, {_, b3@localhost}, _} <- ra_leaderboard:overview(), Name =/= rabbitmq_metadata]"
+LED_BY_3 = """[Name || {Name, {_, b3@localhost}, _} <- ra_leaderboard:overview(),
+                    Name =/= rabbitmq_metadata, Name =/= rabbit_stream_coordinator]"""
 
 FREEZE_3 = f"""
 erpc:multicall([b1@localhost, b2@localhost], sys, suspend, [aten_detector]),
