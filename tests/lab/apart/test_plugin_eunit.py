@@ -30,7 +30,9 @@ def test_eunit_passes_on_productions_erlang(tmp_path):
     for headers in plugins.glob("*/include"):
         shutil.copytree(headers, tmp_path / headers.relative_to(plugins.parent))
     shutil.copytree(PROJECT / "plugin", tmp_path / "plugin")
-    script = "mount -t tmpfs tmpfs /tmp && HOME=/tmp exec /mnt/plugin/test/run.sh /mnt/plugins"
+    # EUnit gives each test 5 s, which is too little while labs start on the same cores.
+    variables = "HOME=/tmp EUNIT='{scale_timeouts,24}'"
+    script = f"mount -t tmpfs tmpfs /tmp && {variables} exec /mnt/plugin/test/run.sh /mnt/plugins"
     inside = ["sh", "-euc", INSIDE, "inside", ensure_image(cache_directory(), ERLANG), tmp_path, "sh", "-c", script]
     command = ["unshare", "--mount", "--pid", "--fork", *inside]
     done = subprocess.run(command, capture_output=True, text=True, env=clean_environment(), timeout=300, check=False)
