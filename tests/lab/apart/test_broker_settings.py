@@ -183,7 +183,8 @@ def test_a_draft_of_the_running_cluster_deploys_and_changes_nothing(project):
         "vhost-limits/legacy/max-queues": {"value": 20},
         "vhost-limits/legacy/max-connections": {"value": 30},  # or the deployment would add virtual_host_limits
         "queues/legacy/bills": {"durable": True, "arguments": {"x-queue-type": "classic"}},
-        "policies/legacy/ttl": {"pattern": "^bills$", "definition": {"message-ttl": 5000}},
+        # The deployment would split a policy that also applies to quorum queues, to add dead-lettering.
+        "policies/legacy/ttl": {"pattern": "^bills$", "apply-to": "classic_queues", "definition": {"message-ttl": 5}},
         "users/bills": {"password": "old", "tags": "management"},
         "permissions/legacy/bills": {"configure": "", "write": "", "read": "^bills$"},
     }.items():
@@ -212,7 +213,7 @@ def test_a_misspelling_stops_at_the_first_node_and_rolls_back(project, changes, 
     lab = project.lab
     before = read_nodes(lab.deployment)
     with Serving(lab) as serving:
-        with pytest.raises(AssertionError, match=f"Received FAILURE signal .*{event}"):
+        with pytest.raises(AssertionError, match=rf"Received response status \[FAILED\] .*{event}"):
             project.deploy(**changes)
         after = wait_until_ready(lab, lambda _: True)
     stacks = lab.deployment.aws.cloudformation.describe_stacks()["Stacks"]
