@@ -5,10 +5,13 @@ from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[1]
 
-RELEASES = ("1d76e09", "a2d473c", "763b4b4")
-"""Releases 0.1, 0.2 and 0.3."""
+RELEASES = ("1d76e09", "a2d473c", "763b4b4", "b0769b4")
+"""Releases 0.1 to 0.4."""
 
-FIRST, LATEST = RELEASES[0], RELEASES[-1]
+FIRST = RELEASES[0]
+
+PACKAGED = RELEASES[2:]
+"""Releases that have the package `rabbitmq_ec2`, and whole templates as snapshots."""
 
 ROLLING = RELEASES[1:]
 """Releases whose nodes can be replaced one at a time."""

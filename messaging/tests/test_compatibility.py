@@ -46,6 +46,7 @@ ACCEPTED = {
     },
     "a2d473c": set(),
     "763b4b4": set(),
+    "b0769b4": set(),
 }
 
 

@@ -28,7 +28,7 @@ from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions, re
 from rabbitmq_ec2.operations.clients.broker import broker_at
 from tests.lab.apart.brokers import API, plain_brokers
 from tests.unit.node.fakes import DynamoDB, ManualClock
-from tests.unit.operations.backup.archives import RELEASE_0_3, stored
+from tests.unit.operations.backup.archives import RELEASE_0_3, RELEASE_0_4, stored
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -539,14 +539,15 @@ def test_a_restored_delayed_message_never_returns_to_its_former_virtual_host(tea
         assert (len(found["q"]), len(found["neighbor"])) == (1, 0)
 
 
-# ---- Release 0.3 ----
+# ---- Earlier releases ----
 
 
-def test_a_backup_of_release_0_3_restores_whole_on_a_node_that_has_seen_no_message(team):
+@pytest.mark.parametrize("file", [RELEASE_0_3, RELEASE_0_4], ids=["0.3", "0.4"])
+def test_a_released_backup_restores_whole_on_a_node_that_has_seen_no_message(team, file):
     team.brokers.kill(1)
     team.brokers.start(1)
     team.brokers.wait()
-    backup = stored(RELEASE_0_3.read_bytes())
+    backup = stored(file.read_bytes())
     team.vhost, saved = "shop", backup.definitions()
     team.brokers.api("PUT", "vhosts/shop", {})
 

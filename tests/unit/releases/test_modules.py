@@ -8,7 +8,7 @@ from importlib import import_module
 import pytest
 
 from rabbitmq_ec2.aliases import MOVED, RENAMED, current_name
-from tests.releases import LATEST, PROJECT
+from tests.releases import PACKAGED, PROJECT
 from tests.unit.releases.source import DISSOLVED, ON_HOSTS_ONLY, modules, read
 
 
@@ -32,13 +32,17 @@ def test_every_released_module_is_loaded_once(release):
 
 
 def test_a_moved_module_keeps_its_functions_and_classes(checkouts):
-    release = checkouts[LATEST]
-    moved = [name for name in importable(release) if name.startswith("rabbitmq_ec2.") and current_name(name) != name]
+    moved = {
+        name: modules(release)[name]
+        for release in (checkouts[commit] for commit in PACKAGED)
+        for name in importable(release)
+        if name.startswith("rabbitmq_ec2.") and current_name(name) != name
+    }
     assert "rabbitmq_ec2.node.cluster.whole" in moved
     gone = [
         f"{module}.{name}"
-        for module in moved
-        for name, one in read(modules(release)[module]).members.items()
+        for module, file in moved.items()
+        for name, one in read(file).members.items()
         if not (one.is_alias or one.is_attribute or name.startswith("_") or hasattr(import_module(module), name))
     ]
     assert not gone, "Add to RENAMED in rabbitmq_ec2/aliases.py:\n" + "\n".join(gone)

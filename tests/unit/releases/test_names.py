@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from docs.generate import keys
-from tests.releases import LATEST, PROJECT
+from tests.releases import PACKAGED, PROJECT
 from tests.unit.releases.command_lines import command_lines
 
 EXCEPTIONS = {
@@ -67,12 +67,13 @@ def resources_and_exports(file):
     return exports | {name for name in template["Resources"] if not re.fullmatch(r"Node\w+Template[0-9A-F]{8}", name)}
 
 
-def test_released_logical_ids_and_exports_exist(checkouts):
+@pytest.mark.parametrize("commit", PACKAGED)
+def test_released_logical_ids_and_exports_exist(checkouts, commit):
     """Release 0.3 kept all those of release 0.2, whose snapshots do not list them."""
-    files = list(checkouts[LATEST].glob("tests/synth/snapshots/*/*.json"))
+    files = list(checkouts[commit].glob("tests/synth/snapshots/*/*.json"))
     assert files
     for file in files:
-        current = PROJECT / file.relative_to(checkouts[LATEST])
+        current = PROJECT / file.relative_to(checkouts[commit])
         assert resources_and_exports(file) - resources_and_exports(current) == set(), file.name
 
 

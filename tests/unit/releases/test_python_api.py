@@ -36,6 +36,10 @@ def call_problems(released, current):
     return [f"{name} has moved" for name in positional if bound.get(name, name) != name]
 
 
+def is_field(member):
+    return member.is_attribute and member.annotation is not None and "property" not in member.labels
+
+
 def problems(release, module, name):
     try:
         current = getattr(import_module(module), name)
@@ -48,7 +52,7 @@ def problems(release, module, name):
     if released.is_function:
         yield from call_problems(released, current)
     if "dataclass" in released.labels:
-        fields = [one.name for one in released.members.values() if one.is_attribute and "property" not in one.labels]
+        fields = [one.name for one in released.members.values() if is_field(one)]
         if list(inspect.signature(current).parameters)[: len(fields)] != fields:
             yield f"its first fields are no longer {fields}"
     for member, was in members(release, module, name).items():

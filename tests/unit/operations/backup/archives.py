@@ -10,6 +10,9 @@ from rabbitmq_ec2.operations.backup.stored import Backup
 RELEASE_0_3 = Path(__file__).with_name("763b4b4.zip")
 """Taken by that commit's plugin and node code on RabbitMQ 4.3.6. Never regenerate it."""
 
+RELEASE_0_4 = Path(__file__).with_name("b0769b4.zip")
+"""Likewise, of the same queues. Its binding and its messages have values of many AMQP types."""
+
 
 def stored(content, time=datetime(2026, 1, 1, tzinfo=UTC), downloads=None):
     """`downloads` collects the size of each request."""

@@ -21,7 +21,7 @@ from rabbitmq_ec2.node.tasks.back_up import BackUpMessages
 from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.errors import OperationError
 from tests.unit.node.fakes import DynamoDB, ManualClock
-from tests.unit.operations.backup.archives import RELEASE_0_3, stored
+from tests.unit.operations.backup.archives import RELEASE_0_3, RELEASE_0_4, stored
 
 FORMAT_1 = Path(__file__).with_name("format-1.zip")
 
@@ -197,10 +197,11 @@ def test_one_queue_is_read_without_downloading_the_others():
         backup.verify()
 
 
-def test_one_queue_is_read_from_a_backup_of_release_0_3():
-    backup = stored(RELEASE_0_3.read_bytes())
+@pytest.mark.parametrize(("file", "version"), [(RELEASE_0_3, 1), (RELEASE_0_4, 2)], ids=["0.3", "0.4"])
+def test_one_queue_is_read_from_a_backup_of_a_release(file, version):
+    backup = stored(file.read_bytes())
     backup.verify()
-    assert (backup.manifest.format, backup.manifest.findings, len(backup.manifest.counts)) == (1, [], 5)
+    assert (backup.manifest.format, backup.manifest.findings, len(backup.manifest.counts)) == (version, [], 5)
     assert sum(count for _, count, _ in backup.batches([("shop", "amq.delayed.later")])) == 2
 
 
