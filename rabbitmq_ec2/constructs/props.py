@@ -165,6 +165,7 @@ class PluginPartsProps(TypedDict, total=False):
     compatibility: bool
     backup: bool
     failover: bool | None
+    safeguards: bool
 
 
 class BrokerProps(TypedDict, total=False):

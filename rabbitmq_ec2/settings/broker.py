@@ -69,11 +69,14 @@ class PluginParts(Section):
         default=None,
         description="Faster recovery from the loss of a node. By default on, except on an untested RabbitMQ series.",
     )
+    safeguards: bool = Field(
+        default=True, description="Guards against values and crashes that would stop a queue or a node."
+    )
 
     def off(self, *, is_tested_series: bool) -> list[str]:
         """The names of the parts that nodes turn off."""
         failover = is_tested_series if self.failover is None else self.failover
-        parts = {"compatibility": self.compatibility, "backup": self.backup, "failover": failover}
+        parts = dict(self) | {"failover": failover}
         return [name for name, is_on in parts.items() if not is_on]
 
 

@@ -91,6 +91,7 @@ def test_a_plugin_with_an_unfixed_advisory_is_refused(tmp_path):
     [
         ({}, [], ["failover"]),
         ({"failover": True}, [], []),
+        ({"safeguards": False}, ["safeguards"], ["failover", "safeguards"]),
         ({"failover": False, "compatibility": False}, ["compatibility", "failover"], ["compatibility", "failover"]),
     ],
 )
