@@ -7,11 +7,19 @@
 main() ->
     application:set_env(rabbitmq_quorum_delayed_exchange, off, [list_to_atom(Part) || Part <- init:get_plain_arguments()]),
     Misfits = case missing() of
-                  [] -> delayed_exchange_shapes:of_server();
+                  [] -> guard() ++ delayed_exchange_shapes:of_server();
                   Missing -> [io_lib:format("~ts:~ts/~b", [M, F, A]) || {M, F, A} <- Missing]
               end,
     [io:format("~ts~n", [Misfit]) || Misfit <- Misfits],
     halt(min(length(Misfits), 1)).
+
+%% Also builds the guarded modules for the broker. The other checks then run on them.
+guard() ->
+    maybe
+        [] ?= [Misfit || delayed_exchange_parts:runs(safeguard_code), Misfit <- safeguard_code:build()],
+        ok = safeguard_code:load(),
+        []
+    end.
 
 %% The functions that the plugin calls and the server lacks.
 missing() ->

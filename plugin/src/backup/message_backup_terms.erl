@@ -25,13 +25,21 @@ decode(Bytes) ->
         binary_to_term(Bytes, [safe, used])
     end.
 
-%% What a queue's state machine would crash on must fail here.
-check({mc, Protocol, _, #{}} = Message) ->
+%% What a queue's state machine would crash on must fail here. Times are kept within the range of its timers.
+check({mc, Protocol, Data, #{} = Annotations}) ->
+    Message = {mc, Protocol, Data, maps:map(fun bounded/2, Annotations)},
     true = lists:member(Protocol, [mc_amqpl, mc_amqp, mc_mqtt]) andalso is_data(Message),
     true = lists:all(fun(N) -> N =:= undefined orelse is_integer(N) end,
                      [delayed_exchange_broker:size(Message), mc:ttl(Message), mc:priority(Message),
                       mc:get_annotation(rts, Message), mc:get_annotation(dt, Message)]),
     Message.
+
+%% The second and third become a message's TTL later.
+bounded(Name, Duration) when Name =:= ttl; Name =:= dead_letter_ttl; Name =:= delayed_exchange_ttl ->
+    true = Duration =:= undefined orelse is_integer(Duration),
+    delayed_exchange_time:bounded(Duration);
+bounded(dt, Time) when is_integer(Time) -> delayed_exchange_time:deadline(Time);
+bounded(_, Value) -> Value.
 
 is_data([Head | Tail]) -> is_data(Head) andalso is_data(Tail);
 is_data(Tuple) when is_tuple(Tuple) -> is_data(tuple_to_list(Tuple));

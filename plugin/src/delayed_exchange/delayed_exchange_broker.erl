@@ -89,9 +89,9 @@ assert_args_equivalence(X, Args) -> (inner(X)):assert_args_equivalence(X, Args).
 route(X, Msg) -> route(X, Msg, #{}).
 
 route(#exchange{name = Name} = X, Msg, Options) ->
-    case delay(Msg) of
-        0 -> route_now(inner_type(X), X, Msg, Options);
-        _ -> has_queue(Name) orelse ensure_queue(Name), [queue_of(Name)]
+    case is_delayed(Msg) of
+        false -> route_now(inner_type(X), X, Msg, Options);
+        true -> has_queue(Name) orelse ensure_queue(Name), [queue_of(Name)]
     end.
 
 %% RabbitMQ's topic index holds only exchanges of type `topic`. A row of another shape raises, so nothing is dropped.
@@ -154,7 +154,7 @@ intercept(Msg, #{vhost := VHost, protocol := Protocol} = Context, incoming, _) -
     case mc:exchange(Msg) =/= <<>> andalso rabbit_exchange:lookup(rabbit_misc:r(VHost, exchange, mc:exchange(Msg))) of
         {ok, #exchange{name = XName, type = 'x-delayed-message'} = X} ->
             inner_type(X) =:= <<"topic">> andalso delayed_exchange_guard:check_topics(XName, Msg, Context),
-            case expires(Msg) andalso delay(Msg) > 0 of true -> set_aside_ttl(Msg); false -> Msg end;
+            case expires(Msg) andalso is_delayed(Msg) of true -> set_aside_ttl(Msg); false -> Msg end;
         _ -> Msg
     end;
 intercept(Msg, _, _, _) -> Msg.
@@ -344,11 +344,33 @@ bypass_cap(_, _, New) -> New.
 
 %% A message's delay in milliseconds; 0 if `x-delay` is missing or not a positive number.
 delay(Msg) ->
-    case mc:x_header(<<"x-delay">>, Msg) of
-        undefined -> 0;
-        {_, Value} -> delayed_exchange_time:delay(Value);
-        _ -> 0
+    Header = delay_header(Msg),
+    case plain_delay(Header) of 0 -> delayed_exchange_time:other_delay(Header); Delay -> Delay end.
+
+plain_delay({_, Value}) -> delayed_exchange_time:delay(Value);
+plain_delay(_) -> 0.
+
+%% Without the safeguards, RabbitMQ cannot read a decimal or the float of a `modified` outcome in this way.
+delay_header(Msg) ->
+    try mc:x_header(<<"x-delay">>, Msg)
+    catch error:_ ->
+        case mc:routing_headers(Msg, [x_headers]) of
+            #{<<"x-delay">> := {_, _} = Decimal} -> {decimal, Decimal};
+            #{<<"x-delay">> := Value} -> {double, Value}
+        end
     end.
+
+%% A worker of release 0.4 drops a message whose delay it cannot read. While one may run, such a message is not delayed.
+is_delayed(Msg) ->
+    Header = delay_header(Msg),
+    plain_delay(Header) > 0 orelse (delayed_exchange_time:other_delay(Header) > 0 andalso all_nodes_read_decimals()).
+
+%% Checked once for each set of nodes.
+all_nodes_read_decimals() ->
+    Peers = lists:sort(nodes()),
+    get({?MODULE, checked}) =:= Peers orelse
+        (not lists:member({ok, non_existing}, erpc:multicall(Peers, code, which, [plugin_decimal], 1000))
+         andalso put({?MODULE, checked}, Peers) =/= Peers).
 
 %% Whether a message in a delay queue cannot have been put there by that exchange.
 is_stray(Msg) -> delay(Msg) =:= 0 orelse mc:exchange(Msg) =:= <<>>.

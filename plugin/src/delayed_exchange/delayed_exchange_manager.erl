@@ -4,7 +4,7 @@
 -export([start_link/0, look/0, late/1, tell_late/2]).
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
-%% Milliseconds between checks, and so the longest that a new leader, or a queue whose worker failed, waits for a worker.
+%% Milliseconds between checks, and so the longest that a new leader waits for a worker.
 -define(EVERY, 500).
 %% Milliseconds. A worker reports its lateness every second. One that is silent for longer may have stopped delivering.
 -define(SILENT, 5000).
@@ -33,6 +33,7 @@ entry(QName, Milliseconds) -> {QName, Milliseconds, erlang:monotonic_time(millis
 init([]) ->
     process_flag(trap_exit, true),
     _ = ets:new(?MODULE, [named_table, public]),
+    put(crashes, plugin_backoff:new()),
     self() ! look,
     {ok, #{}}.
 
@@ -48,9 +49,18 @@ handle_info(look, Workers0) ->
     [ets:delete(?MODULE, QName) || QName <- Told, not is_map_key(QName, Workers)],
     delayed_exchange_broker:show_late(lists:max([0 | [late(QName) || QName <- Told]])),
     {noreply, Workers};
-handle_info({'EXIT', Pid, _}, Workers) ->
-    {[QName], [Pid]} = lists:unzip([W || {_, P} = W <- maps:to_list(Workers), P =:= Pid]),
-    {noreply, maps:remove(QName, Workers)};
+handle_info({'EXIT', Pid, Reason}, Workers) ->
+    [QName] = [Name || Name := Worker <- Workers, Worker =:= Pid],
+    case Reason of
+        normal -> {noreply, maps:remove(QName, Workers)};
+        {shutdown, _} -> {noreply, maps:remove(QName, Workers)};
+        _ ->
+            {Pause, History} = plugin_backoff:next(QName, get(crashes)),
+            put(crashes, History),
+            erlang:send_after(Pause, self(), {paused, QName}),
+            {noreply, Workers#{QName := paused}}
+    end;
+handle_info({paused, QName}, Workers) -> {noreply, start_missing(maps:remove(QName, Workers))};
 handle_info(_, Workers) -> {noreply, Workers}.
 
 %% After a leader change, the old worker continues until the new leader's worker asks it to leave.
@@ -63,6 +73,7 @@ start_missing(Workers) ->
                 end, Workers, delayed_exchange_broker:led_queues()).
 
 terminate(_, Workers) ->
-    [exit(Pid, shutdown) || Pid <- maps:values(Workers)],
-    [receive {'EXIT', Pid, _} -> ok after 5000 -> ok end || Pid <- maps:values(Workers)],
+    Running = [Pid || _ := Pid <- Workers, is_pid(Pid)],
+    [exit(Pid, shutdown) || Pid <- Running],
+    [receive {'EXIT', Pid, _} -> ok after 5000 -> ok end || Pid <- Running],
     ok.

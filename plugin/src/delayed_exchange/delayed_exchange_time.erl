@@ -1,7 +1,7 @@
 %% Computes delays, redelivery times and retry times. All values are in milliseconds, and times are Unix times.
 -module(delayed_exchange_time).
 -compile({no_auto_import, [now/0]}).
--export([now/0, delay/1, return/1, near/1, retry/1, paced_retry/2]).
+-export([now/0, bounded/1, deadline/1, delay/1, other_delay/1, return/1, near/1, retry/1, paced_retry/2]).
 
 %% The delay queue redelivers a message at the last full second that is at least EARLY before its due time. So one command
 %% covers all that are due within a second, and none is late. The worker holds them for the remaining time.
@@ -11,17 +11,37 @@
 -define(NEAR, 3000).
 %% Ten years. Erlang timers have a limit, so a message with a longer delay is returned again after this time.
 -define(LONGEST_HOLD, 315360000000).
+%% A hundred years stand for "never". The limit of Erlang's timers is about 292.
+-define(NEVER, 3155760000000).
+%% The longest delay whose negative fits into the header that consumers receive.
+-define(LONGEST_DELAY, (1 bsl 63 - 1)).
 -define(LONGEST_BACKOFF, 32000).
 %% Between retries of long-overdue messages for the same queues: 500 a second, however large the backlog.
 -define(PACE, 2).
 
 now() -> os:system_time(millisecond).
 
+%% A duration that a timer accepts. Values of other types are unchanged.
+bounded(Duration) when is_integer(Duration) -> min(Duration, ?NEVER);
+bounded(Other) -> Other.
+
+deadline(Time) -> Now = now(), Now + bounded(Time - Now).
+
 %% The value of `x-delay` as the archived plugin read it: strings and floats count too. 0 means no delay.
-delay(Value) when is_integer(Value), Value > 0 -> Value;
+delay(Value) when is_integer(Value), Value > 0 -> min(Value, ?LONGEST_DELAY);
 delay(Value) when is_float(Value) -> delay(trunc(Value));
 delay(Value) when is_binary(Value) -> try delay(binary_to_integer(Value)) catch error:_ -> 0 end;
 delay(_) -> 0.
+
+%% The numbers that delay/1 does not read, with their AMQP type: decimals, strings with a fraction, and infinity.
+other_delay({_, <<"Infinity">>}) -> ?LONGEST_DELAY;
+other_delay({_, Text}) when is_binary(Text) ->
+    case re:run(Text, "^([+]?[0-9]+)([.][0-9]*)?$", [{capture, [1], binary}]) of
+        {match, [Whole]} -> delay(Whole);
+        nomatch -> 0
+    end;
+other_delay(Typed) ->
+    case plugin_decimal:text(Typed) of error -> 0; Text -> other_delay({utf8, Text}) end.
 
 near(Due) -> Due - now() < ?NEAR.
 

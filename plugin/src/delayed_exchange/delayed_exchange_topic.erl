@@ -9,9 +9,11 @@ matches_any(Pattern, Keys) ->
     Words = words(Pattern),
     lists:any(fun(Key) -> matches(Words, Key) end, Keys).
 
-matches([], []) -> true;
-matches([<<"#">>], _) -> true;
-matches([<<"#">> | Pattern], Key) -> matches(Pattern, Key) orelse (Key =/= [] andalso matches([<<"#">> | Pattern], tl(Key)));
-matches([<<"*">> | Pattern], [_ | Key]) -> matches(Pattern, Key);
-matches([Word | Pattern], [Word | Key]) -> matches(Pattern, Key);
-matches(_, _) -> false.
+matches(Pattern, Key) -> matches(Pattern, Key, none).
+
+%% After a mismatch, only the latest `#` takes one more word. Trying the earlier ones too takes exponential time.
+matches([], [], _) -> true;
+matches([<<"#">> | Pattern], Key, _) -> matches(Pattern, Key, {Pattern, Key});
+matches([Word | Pattern], [Next | Key], Latest) when Word =:= Next; Word =:= <<"*">> -> matches(Pattern, Key, Latest);
+matches(_, _, {Pattern, [_ | Key]}) -> matches(Pattern, Key, {Pattern, Key});
+matches(_, _, _) -> false.

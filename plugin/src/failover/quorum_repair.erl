@@ -1,4 +1,4 @@
-%% Completes interrupted queue declarations.
+%% Completes interrupted queue declarations, and restarts replicas that Ra has given up on after three crashes in 5 s.
 %%
 %% RabbitMQ records a quorum queue, starts its replicas and then triggers the first election. After a node loss or
 %% partition in between, the queue lacks replicas or a leader. Nothing retries, and the queue blocks every roll.
@@ -11,6 +11,8 @@
 %% that RabbitMQ allows a declaration.
 -define(EVERY, 10000).
 -define(CHECKS, 8).
+%% The checks at which a stopped replica is started. After the last they count anew, so the pauses stay below 3 minutes.
+-define(RESTARTS, [3, 6, 12, 24]).
 %% Milliseconds for a call.
 -define(TIMEOUT, 5000).
 
@@ -23,16 +25,29 @@ handle_cast(_, Failed) -> {noreply, Failed, ?EVERY}.
 
 %% The state maps each incomplete queue to its failed checks. The ID distinguishes a queue that was declared again.
 handle_info(timeout, Failed) ->
-    Counts = [{Key, check(Queue, maps:get(Key, Failed, 0) + 1)}
+    Counts = [{Key, check(Queue, Replica, maps:get(Key, Failed, 0) + 1)}
               || delayed_exchange_parts:runs(?MODULE), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
-                 {Name, _} <- [amqqueue:get_pid(Queue)], is_blank(replica(Name)), Key <- [{Name, id(Queue)}]],
+                 {Name, _} <- [amqqueue:get_pid(Queue)], Replica <- [replica(Name)],
+                 Replica =:= stopped orelse is_blank(Replica), Key <- [{Name, id(Queue), is_blank(Replica)}]],
     {noreply, maps:from_list(Counts), ?EVERY};
 handle_info(_, Failed) -> {noreply, Failed, ?EVERY}.
 
-check(_, Count) when Count < ?CHECKS -> Count;
-check(Queue, Count) ->
+check(Queue, stopped, Count) ->
+    lists:member(Count, ?RESTARTS) andalso spawn(fun() -> restart(Queue) end),
+    Count rem lists:last(?RESTARTS);
+check(_, _, Count) when Count < ?CHECKS -> Count;
+check(Queue, _, Count) ->
     try repair(Queue) catch _:_ -> ok end,  % such as an unreachable peer: the next check retries
     Count.
+
+%% Maintenance mode and a stopping virtual host stop replicas on purpose.
+restart(Queue) ->
+    maybe
+        true ?= rabbit:is_serving() andalso rabbit_vhost_sup_sup:is_vhost_alive(amqqueue:get_vhost(Queue)),
+        logger:warning("Restarting the stopped replica of ~ts", [rabbit_misc:rs(amqqueue:get_name(Queue))]),
+        {Name, _} = amqqueue:get_pid(Queue),
+        rabbit_quorum_queue:restart_server({Name, node()})
+    end.
 
 %% Blank replicas could outvote one that holds messages. So all must be blank, or the others a working majority.
 repair(Queue) ->

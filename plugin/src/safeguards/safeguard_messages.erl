@@ -1,0 +1,55 @@
+%% Makes every message that RabbitMQ has accepted readable and convertible. RabbitMQ converts a message for a stream or
+%% for a consumer of another protocol, long after it confirmed it, and a failure then crashes whichever process holds it.
+-module(safeguard_messages).
+-include_lib("amqp10_common/include/amqp10_framing.hrl").
+-export([convert/4, x_header/3, from_091/3, infer_type/2, urn_string_to_uuid/2, get_property/3, init_from_stream/3]).
+
+-guards([{mc, convert, 3}, {mc, x_header, 2}, {mc_amqpl, from_091, 2}, {mc_util, infer_type, 1},
+         {mc_util, urn_string_to_uuid, 1}, {mc_amqp, get_property, 2}, {mc_amqp, init_from_stream, 2}]).
+
+%% If the message does not convert, its fields that do not are turned into text or left out. The stored one is unchanged.
+convert(_, Protocol, {mc, Protocol, _, _} = Msg, _) -> Msg;
+convert(Convert, Protocol, Msg, Env) ->
+    Checked = fun(Candidate) -> encodable(Protocol, Convert(Protocol, Candidate, Env)) end,
+    try Checked(Msg) catch _:_ -> safeguard_fields:salvage(Checked, Msg) end.
+
+%% Some conversions succeed with values that only the connection's writer fails on.
+encodable(Protocol, Msg) ->
+    State = mc:protocol_state(Msg),
+    Protocol =:= mc_amqpl andalso rabbit_binary_generator:ensure_content_encoded(State),
+    Msg.
+
+%% Only a string can be a filter value. A message with another type counts as having none.
+x_header(Read, <<"x-stream-filter-value">> = Name, Msg) ->
+    case Read(Name, Msg) of {utf8, _} = Value -> Value; _ -> undefined end;
+x_header(Read, Name, Msg) -> Read(Name, Msg).
+
+%% Text is exact, and unlike AMQP 1.0's decimals, every client can decode it.
+from_091(_, decimal, Value) -> {utf8, plugin_decimal:text({decimal, Value})};
+from_091(Convert, Type, Value) -> Convert(Type, Value).
+
+%% The annotations of a `modified` outcome have lost their types.
+infer_type(_, Value) when is_float(Value) -> {double, Value};
+infer_type(_, null) -> null;
+infer_type(Infer, Value) -> Infer(Value).
+
+%% An ID that only begins like a UUID stays a string.
+urn_string_to_uuid(Parse, Text) ->
+    try Parse(Text) of
+        {ok, <<_:128>>} = Uuid -> Uuid;
+        _ -> {error, not_urn_string}
+    catch error:badarg -> {error, not_urn_string}
+    end.
+
+%% These two fall back to annotations, which a client can set to anything.
+get_property(Get, ttl, Msg) -> try Get(ttl, Msg) catch error:{badmatch, _} -> undefined end;
+get_property(Get, priority, Msg) ->
+    case Get(priority, Msg) of Priority when is_integer(Priority), Priority >= 0, Priority =< 255 -> Priority; _ -> undefined end;
+get_property(Get, Name, Msg) -> Get(Name, Msg).
+
+%% Stream protocol clients can store any bytes. A consumer of another protocol gets those as a message's body.
+init_from_stream(Init, Entry, #{<<"x-stream-offset">> := _} = Annotations) ->
+    try Init(Entry, Annotations)
+    catch _:_ -> Init(iolist_to_binary(amqp10_framing:encode_bin(#'v1_0.data'{content = Entry})), Annotations)
+    end;
+init_from_stream(Init, Entry, Annotations) -> Init(Entry, Annotations).

@@ -1,0 +1,60 @@
+%% Keeps durations and deadlines within the range of Erlang's timers, about 292 years. Beyond it a queue's process
+%% crashes, and a quorum queue crashes again on every member that becomes its leader, because the value is in its log.
+-module(safeguard_timers).
+-export([args_policy_lookup/4, consume/4, settle/6, apply/5, handle_aux/7]).
+
+%% Where values enter a queue, on any protocol.
+-guards([{rabbit_queue_type_util, args_policy_lookup, 3}, {rabbit_queue_type, consume, 3}, {rabbit_queue_type, settle, 5}]).
+%% Where a state machine asks for timers. These revive a queue whose log already holds such a value.
+-guards([{ra_machine, apply, 4}, {ra_machine, handle_aux, 6}]).
+
+-define(DURATIONS, [<<"message-ttl">>, <<"expires">>, <<"consumer-timeout">>, <<"consumer-disconnected-timeout">>,
+                    <<"delayed-retry-min">>, <<"delayed-retry-max">>]).
+-define(DELIVERY_TIME, <<"x-opt-delivery-time">>).
+-define(LONG_MAX, (1 bsl 63 - 1)).
+
+%% The queue keeps its arguments and policies as they were given, so a redeclaration still matches.
+args_policy_lookup(Lookup, Name, Resolve, Q) ->
+    Value = Lookup(Name, Resolve, Q),
+    case lists:member(Name, ?DURATIONS) of true -> delayed_exchange_time:bounded(Value); false -> Value end.
+
+consume(Consume, Q, #{args := Args} = Spec, State) -> Consume(Q, Spec#{args := lists:map(fun argument/1, Args)}, State);
+consume(Consume, Q, Spec, State) -> Consume(Q, Spec, State).
+
+argument({<<"x-consumer-timeout">> = Name, Type, Value}) -> {Name, Type, delayed_exchange_time:bounded(Value)};
+argument(Argument) -> Argument.
+
+%% The `modified` outcome of AMQP 1.0. A refusal ends the session, which returns its messages to the queue.
+settle(Settle, QName, {modify, Failed, Undeliverable, Annotations}, Tag, Ids, State) ->
+    Settle(QName, {modify, Failed, Undeliverable, maps:map(fun annotation/2, Annotations)}, Tag, Ids, State);
+settle(Settle, QName, Operation, Tag, Ids, State) -> Settle(QName, Operation, Tag, Ids, State).
+
+%% Any other distant time is in the wrong unit, and would hide the message for good.
+annotation(?DELIVERY_TIME, Time) when is_integer(Time), Time >= ?LONG_MAX -> delayed_exchange_time:deadline(Time);
+annotation(?DELIVERY_TIME, Time) when is_integer(Time) ->
+    delayed_exchange_time:deadline(Time) =:= Time orelse
+        refuse("~ts ~b is more than 100 years away: give milliseconds since 1970", [?DELIVERY_TIME, Time]),
+    Time;
+%% It would become a header that cannot be sent to AMQP 0-9-1 consumers.
+annotation(Name, _) when byte_size(Name) > 255 -> refuse("the annotation name ~0P is longer than 255 bytes", [Name, 10]);
+annotation(_, Value) -> Value.
+
+refuse(Format, Args) -> rabbit_amqp_util:protocol_error({symbol, <<"amqp:invalid-field">>}, Format, Args).
+
+%% Timers are not replicated state, so members with and without these guards agree.
+apply(Apply, Machine, Meta, Command, State) ->
+    case Apply(Machine, Meta, Command, State) of
+        {Next, Reply, Effects} -> {Next, Reply, timers(Effects)};
+        Result -> Result
+    end.
+
+handle_aux(Handle, Machine, RaftState, Type, Command, Aux, State) ->
+    case Handle(Machine, RaftState, Type, Command, Aux, State) of
+        {no_reply, NextAux, Next, Effects} -> {no_reply, NextAux, Next, timers(Effects)};
+        Result -> Result
+    end.
+
+timers([Effect | Effects]) -> [timers(Effect) | timers(Effects)];
+timers({timer, Name, Duration}) -> {timer, Name, delayed_exchange_time:bounded(Duration)};
+timers({timer, Name, Time, {abs, true}}) when is_integer(Time) -> {timer, Name, delayed_exchange_time:deadline(Time), {abs, true}};
+timers(Other) -> Other.
