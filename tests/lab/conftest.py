@@ -1,8 +1,11 @@
-"""The lab, deployed once for all of these tests with the commands that the README gives, and destroyed at the end."""
+"""The lab, deployed once for all of these tests with the commands that the README gives, and destroyed at the end.
+
+Every test here and below also fails if a broker logs a crash that it does not expect.
+"""
 
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -10,7 +13,27 @@ import pytest
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.settings.load import load_environment
+from tests.lab.broker_logs import BROKER_LOGS, describe
 from tests.lab.deployed import PROJECT, Lab, copy_project, make
+
+
+def _fail_on_crashes(item: pytest.Item) -> Generator[None]:
+    try:
+        yield
+    finally:  # after a failure too: the crash may explain it, and must not fail the next test
+        patterns = [pattern for marker in item.iter_markers("expects_crash") for pattern in marker.args]
+        if crashes := BROKER_LOGS.unexpected(patterns):
+            raise AssertionError(describe(crashes))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
+    yield from _fail_on_crashes(item)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
+    yield from _fail_on_crashes(item)
 
 
 @pytest.fixture(scope="session")
@@ -22,6 +45,7 @@ def lab() -> Iterator[Lab]:
     assert not paths.state.exists(), (
         "a lab is up already: these tests deploy and destroy it, so run `make destroy` first"
     )
+    BROKER_LOGS.watch_lab(paths.name)
     try:
         yield Lab(environment, paths, make("deploy"))
     finally:

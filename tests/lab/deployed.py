@@ -19,6 +19,7 @@ from rabbitmq_ec2.operations.clients.deployment import Credentials, Deployment
 from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
 from rabbitmq_ec2.settings.environment import Environment
 from tests.lab.amqp_client import connected, consume, publish
+from tests.lab.broker_logs import BROKER_LOGS
 
 PROJECT = Path(__file__).resolve().parents[2]
 
@@ -78,6 +79,7 @@ class Lab:
 
     def __post_init__(self) -> None:
         self.deployment = Deployment(self.environment)
+        BROKER_LOGS.watch_lab(self.paths.name)
 
     def status(self) -> dict[str, Any]:
         """`operations status --json`."""

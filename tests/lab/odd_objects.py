@@ -15,6 +15,9 @@ from pika.exceptions import AMQPChannelError, AMQPConnectionError, AMQPError
 
 from rabbitmq_ec2.cluster.errors import Unreachable
 
+FAR_TIMER = "erlang.start_timer.*ra_server"
+"""The crash report of a queue whose deadline overflows a timer."""
+
 LATIN_1 = b"caf\xe9"
 TEXTS = (
     ".",

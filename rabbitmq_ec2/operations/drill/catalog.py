@@ -69,6 +69,8 @@ class Drill:
     """Whether the fault deploys a new cluster. It then runs and checks its own traffic."""
     storage: str | None = None
     """`efs` or `ebs`, if the drill needs that kind of storage."""
+    expected_crashes: Sequence[str] = ()
+    """Regular expressions for the crash reports that the fault causes on purpose. Any other fails the drill."""
 
     def misfit(self, environment: Environment) -> str | None:
         """Why the drill cannot run on this environment's storage; None if it can."""

@@ -8,11 +8,13 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from rabbitmq_ec2.operations import logs
 from rabbitmq_ec2.operations.clients.cdk import PROJECT
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.lab import Lab, run
@@ -20,6 +22,7 @@ from rabbitmq_ec2.operations.clients.nodes import read_nodes
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.drill.accounting import History
 from rabbitmq_ec2.operations.drill.conditions import Recovery
+from rabbitmq_ec2.operations.drill.crashes import Crash, find_crashes
 from rabbitmq_ec2.operations.drill.view import Sample, View
 from rabbitmq_ec2.operations.drill.watch_brokers import BrokerAnswer
 from rabbitmq_ec2.operations.errors import OperationError
@@ -65,6 +68,8 @@ class WatchedCluster:
         self.figures: dict[str, float] = {}
         self.accounts: dict[str, History] = {}
         """For the report: what a fault measured, and the traffic that it brought."""
+        self._began = datetime.now(UTC)
+        self._logged: dict[str, logs.Line] = {}
         self._view = View(self.names, hosts={} if self.environment.aws_endpoint else None)
         self._asking_aws = threading.Lock()
         self._stop = threading.Event()
@@ -159,6 +164,17 @@ class WatchedCluster:
         """Instance id by node, as of now."""
         self.ask_aws()
         return {name: node.instance_id or "" for name, node in self._view.nodes.items()}
+
+    def read_logs(self) -> None:
+        """Keep what the brokers have sent to CloudWatch Logs during the drill. Raises the errors of AWS."""
+        self._logged.update(logs.read(self.deployment, logs.Search(service="rabbitmq"), self._began))
+
+    def crashes(self) -> list[Crash]:
+        """The crashes that `read_logs` has seen, including those on instances that are gone."""
+        by_instance: dict[str, list[str]] = {}
+        for line in self._logged.values():
+            by_instance.setdefault(f"{line.node} {line.instance_id}", []).append(line.message)
+        return [crash for instance, lines in by_instance.items() for crash in find_crashes(instance, lines)]
 
     def _tell_clients(self) -> None:
         """The owners' addresses. A successor is launched long before it serves, and an address stays until there is

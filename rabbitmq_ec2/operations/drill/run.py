@@ -17,6 +17,7 @@ from rabbitmq_ec2.operations.drill.faults.file_system import require_nfs
 from rabbitmq_ec2.operations.drill.result import Result
 from rabbitmq_ec2.operations.drill.traffic import Traffic
 from rabbitmq_ec2.operations.errors import OperationError
+from rabbitmq_ec2.settings.escapes import printable
 
 BEFORE_LIMIT, AFTER_LIMIT, FLOWING_LIMIT = 180.0, 300.0, 30.0
 """Seconds for a healthy cluster before and after, and for the first confirmations."""
@@ -57,6 +58,7 @@ def run_drill(
         result.samples = [sample for sample in cluster.samples if sample.at >= result.began]
         result.ended = time.time()
         result.judge()
+        _check_logs(cluster, result)
         if drill.clean_up:
             drill.clean_up(cluster)
         return result
@@ -77,7 +79,22 @@ def _replace_cluster(cluster: WatchedCluster, result: Result) -> Result:
     result.recovered = {"serving": cluster.figures.get("seconds_to_serve")}
     result.accounts, result.figures, result.marks = cluster.accounts, cluster.figures, cluster.marks
     result.samples, result.ended = [sample for sample in cluster.samples if sample.at >= result.began], time.time()
+    _check_logs(cluster, result)
     return result
+
+
+def _check_logs(cluster: WatchedCluster, result: Result) -> None:
+    """An unexpected crash report fails the drill. The reports are saved in its directory."""
+    try:
+        cluster.read_logs()
+    except (OperationError, BotoCoreError, ClientError) as error:
+        result.failures.append(f"cannot check the brokers' logs for crashes (needs logs:FilterLogEvents): {error}")
+    if crashes := [crash for crash in cluster.crashes() if not crash.is_expected(result.drill.expected_crashes)]:
+        file = cluster.directory / "crashes.log"
+        file.write_text("".join(f"{crash.broker}:\n{crash.text}\n\n" for crash in crashes))
+        result.failures.append(
+            f"unexpected crashes: {len(crashes)}, see {file}. First: {printable(crashes[0].summary)}"
+        )
 
 
 def _require_healthy(cluster: WatchedCluster) -> None:

@@ -2,6 +2,7 @@
 
 import json
 import signal
+import socket
 import subprocess
 import time
 import urllib.error
@@ -24,6 +25,7 @@ from rabbitmq_ec2.lab.network import in_namespace
 from rabbitmq_ec2.lab.system import clean_environment, run
 from rabbitmq_ec2.node.packages.compile_plugin import NAME, build
 from rabbitmq_ec2.node.steps.rabbitmq_files import with_parts_off
+from tests.lab.broker_logs import BROKER_LOGS
 from tests.lab.deployed import PROJECT
 
 EPMD, AMQP, DISTRIBUTION, API, STREAM = 14370, 15610, 15620, 15630, 15640
@@ -36,6 +38,9 @@ cluster_formation.peer_discovery_backend = classic_config
 {nodes}
 cluster_formation.target_cluster_size_hint = {count}
 default_queue_type = quorum
+log.console = true
+log.console.use_colors = off
+log.file = b{number}@localhost.log
 loopback_users = none
 management.tcp.ip = 127.0.0.1
 management.tcp.port = {api}
@@ -71,7 +76,7 @@ class Brokers:
         nodes = "\n".join(
             f"cluster_formation.classic_config.nodes.{n} = b{n}@localhost" for n in range(1, self.count + 1)
         )
-        text = CONFIGURATION.format(nodes=nodes, count=self.count, api=self.port(API, number))
+        text = CONFIGURATION.format(nodes=nodes, count=self.count, number=number, api=self.port(API, number))
         if "rabbitmq_stream" in self.plugins:
             text += f"stream.listeners.tcp.1 = 127.0.0.1:{self.port(STREAM, number)}\n"
             text += "stream.advertised_host = 127.0.0.1\n"
@@ -107,6 +112,8 @@ class Brokers:
                 stdout=output,
                 stderr=output,
             )
+        # The console, because a killed broker loses the end of its log file. The upper layer outlives the mount.
+        BROKER_LOGS.watch_file(self.root / "srv", f"b{number}", self.root.parent / "upper" / home / "output")
 
     def port(self, kind: int, number: int = 1) -> int:
         """AMQP or API of a broker."""
@@ -187,6 +194,8 @@ def plain_brokers(
     try:
         if NAME in plugins:
             _build_delayed_exchange(root)
+        if not namespace:
+            _require_free(brokers.port(EPMD, 0))
         for number in range(1, count + 1):
             brokers.start(number)
         brokers.wait()
@@ -195,6 +204,18 @@ def plain_brokers(
         for number in list(brokers.processes):
             brokers.kill(number)
         unmount(root)
+
+
+def _require_free(port: int) -> None:
+    """Or the test would talk to another run's brokers. Those that were just killed need a moment."""
+    deadline = time.monotonic() + 10
+    while True:
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+            return
+        except OSError:
+            assert time.monotonic() < deadline, f"port {port} is in use: other brokers have this `cluster` number"
+            time.sleep(0.2)
 
 
 def _build_delayed_exchange(root: Path) -> None:

@@ -14,6 +14,7 @@ from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.nodes import read_nodes
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.settings.load import load_environment
+from tests.lab.broker_logs import BROKER_LOGS
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -32,6 +33,7 @@ def cli(changed_project):
     settings |= {"name": NAME, "cluster_name": f"rabbitmq-{NAME}", "aws_endpoint": "http://localhost:4610"}
     settings["instance"].pop("ami", None)
     (changed_project / f"environments/{NAME}.yaml").write_text(yaml.safe_dump(settings))
+    BROKER_LOGS.watch_lab(NAME)
     run("lab", "up")
     yield run
     run("lab", "down")

@@ -15,6 +15,7 @@ from rabbitmq_ec2.operations.errors import ExitCode
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab.apart.terminal import converse
+from tests.lab.broker_logs import BROKER_LOGS
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -58,6 +59,7 @@ def account(changed_project: Path) -> Iterator[Account]:
     (folder / f"{NAME}.yaml").write_text(yaml.safe_dump(settings))
     environment = load_environment(NAME, folder)
     lab = [".venv/bin/python", "-m", "lab"]
+    BROKER_LOGS.watch_lab(NAME)
     try:
         subprocess.run([*lab, "up", "--env", NAME], cwd=changed_project, check=True, timeout=300)
         yield Account(changed_project, environment, Aws(environment))

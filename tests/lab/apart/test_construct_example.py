@@ -15,6 +15,7 @@ from botocore.exceptions import ClientError
 
 from rabbitmq_ec2.lab.paths import OPERATOR
 from tests.lab.amqp_client import consume, publish
+from tests.lab.broker_logs import BROKER_LOGS
 from tests.lab.deployed import PROJECT
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
@@ -55,6 +56,7 @@ def example(tmp_path_factory):
     lab |= {"name": LAB, "aws_endpoint": f"http://localhost:{PORT}"}
     (directory / f"environments/{LAB}.yaml").write_text(json.dumps(lab))
     found = Example(directory)
+    BROKER_LOGS.watch_lab(LAB)
     try:
         found.run("lab", "up", "--env", LAB)
         found.cdk("bootstrap")

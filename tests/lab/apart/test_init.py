@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.installed import Installed
+from tests.lab.broker_logs import BROKER_LOGS
 from tests.releases import PROJECT
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
@@ -22,6 +23,7 @@ def test_init_then_deploy(tmp_path):
     def run(*arguments):
         return installed.run("rabbitmq-ec2", *arguments, "--env", "wheel", cwd=project)
 
+    BROKER_LOGS.watch_lab("wheel")
     try:
         assert "rabbitmq-wheel is ready" in run("deploy")
         instances = json.loads(run("lab", "status", "--json"))["instances"]

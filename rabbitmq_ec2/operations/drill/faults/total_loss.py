@@ -49,6 +49,7 @@ def lose_everything(cluster: WatchedCluster, options: Options) -> None:
         application.stop()
         backup = newest_backup(cluster, MESSAGES)
         assert backup
+        cluster.read_logs()  # the log group is deleted too
         cluster.operation("cdk", "destroy", cluster.environment.stack_name("storage"), "--force")
         cluster.mark("the stacks are deleted, with the nodes' data, node table and secrets")
         deploy_at = time.time()
