@@ -12,7 +12,7 @@
              quorum_compat_consumers, quorum_compat_lease, quorum_compat_overflow, quorum_compat_queue,
              quorum_compat_stream, quorum_compat_tx, quorum_failover, quorum_recovery, quorum_repair,
              quorum_status_api, safeguard_code, safeguard_dead_letters, safeguard_fields, safeguard_messages,
-             safeguard_supervisors, safeguard_timers, safeguard_watchdog, vhost_budget, vhost_retained_limit]},
+             safeguard_supervisors, safeguard_values, safeguard_watchdog, vhost_budget, vhost_retained_limit]},
   {registered, [delayed_exchange_manager, delayed_exchange_parts, quorum_failover, quorum_repair,
                 safeguard_dead_letters, safeguard_watchdog]},
   {applications, [kernel, stdlib, rabbit_common, rabbit]},

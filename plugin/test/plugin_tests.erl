@@ -24,6 +24,12 @@ delay_test_() ->
      || {Value, Delay} <- [{5, 5}, {1 bsl 40, 1 bsl 40}, {5.9, 5}, {<<"5">>, 5}, {0, 0}, {-5, 0}, {0.5, 0}, {<<"-5">>, 0},
                            {<<"5 s">>, 0}, {<<>>, 0}, {true, 0}]].
 
+other_delay_test_() ->
+    [?_assertEqual(Delay, delayed_exchange_time:other_delay(Value))
+     || {Value, Delay} <- [{{decimal, {1, 59}}, 5}, {{decimal, {0, 1 bsl 32 - 5}}, 0}, {{utf8, <<"5.9">>}, 5},
+                           {{as_is, 16#84, <<0:1, 401:10, 5:53>>}, 5000}, {{as_is, 16#82, <<0:1, 2047:11, 0:52>>}, 1 bsl 63 - 1},
+                           {{as_is, 16#82, <<0:1, 2047:11, 1:52>>}, 0}, {{utf8, <<"5.9 s">>}, 0}, {undefined, 0}, {null, 0}]].
+
 a_held_message_returns_before_it_is_due_and_is_then_kept_test() ->
     Now = delayed_exchange_time:now(),
     [begin
@@ -58,6 +64,40 @@ topic_test_() ->
                                     {"a.*", "a", false}, {"a.*", "a.", true}, {"*", "", false}, {"#", "", true},
                                     {"", "", true}, {"a.#", "a", true}, {"#.c", "a.b.c", true}, {"#.b", "a.b.c", false},
                                     {"a.#.c.#", "a.c", true}, {"#.*", "", false}, {"a*", "ab", false}]].
+
+a_pattern_of_many_hashes_is_matched_at_once_test() ->
+    ?assertNot(delayed_exchange_topic:matches_any(<<(binary:copy(<<"#.a.">>, 60))/binary, "b">>, [lists:duplicate(120, <<"a">>)])).
+
+%% ---- Safeguards ----
+
+%% The AMQP 1.0 values are the largest of each size in IEEE 754-2008, and -7.50.
+decimal_test_() ->
+    [?_assertEqual(Text, plugin_decimal:text(Value))
+     || {Value, Text} <- [{{decimal, {2, 1250}}, <<"12.50">>}, {{decimal, {3, 1 bsl 32 - 5}}, <<"-0.005">>},
+                          {{decimal, {0, 0}}, <<"0">>}, {{as_is, 16#74, <<16#B18002EE:32>>}, <<"-7.50">>},
+                          {{as_is, 16#74, <<16#77F8967F:32>>}, integer_to_binary(9999999 * power(90))},
+                          {{as_is, 16#84, <<16#77FB86F26FC0FFFF:64>>}, integer_to_binary((power(16) - 1) * power(369))},
+                          {{as_is, 16#94, <<16#5FFFED09BEAD87C0378D8E63FFFFFFFF:128>>}, integer_to_binary((power(34) - 1) * power(6111))},
+                          {{as_is, 16#74, <<16#F8000000:32>>}, <<"-Infinity">>}, {{as_is, 16#74, <<16#7C000000:32>>}, <<"NaN">>},
+                          {{long, 1}, error}]].
+
+power(Exponent) -> lists:foldl(fun(_, Product) -> 10 * Product end, 1, lists:seq(1, Exponent)).
+
+every_timer_that_a_queue_asks_for_can_be_started_test() ->
+    Ordinary = [{timer, a, 5}, {timer, b, infinity}, {timer, c, 7, {abs, true}}, {monitor, node, node()}],
+    ?assertEqual(Ordinary, safeguard_values:timers(Ordinary)),
+    [{timer, a, Duration}, {timer, b, Time, _}] = safeguard_values:timers([{timer, a, 1 bsl 63}, {timer, b, 1 bsl 63, {abs, true}}]),
+    [?assert(erlang:cancel_timer(erlang:start_timer(After, self(), never)) > 99 * 365 * ?DAY)
+     || After <- [Duration, Time - delayed_exchange_time:now()]].
+
+a_backups_times_are_bounded_test() ->
+    [?assert(message_backup_terms:bounded(Name, 1 bsl 63) < 200 * 365 * ?DAY) || Name <- [ttl, dead_letter_ttl, delayed_exchange_ttl, dt]],
+    ?assertError(_, message_backup_terms:bounded(delayed_exchange_ttl, 1.0e30)).
+
+pauses_double_for_each_queue_and_begin_anew_after_a_quiet_minute_test() ->
+    Crashes = [{a, 0} || _ <- lists:seq(1, 8)] ++ [{b, 1}, {a, 60001}],
+    {Pauses, History} = lists:mapfoldl(fun({Key, At}, H) -> plugin_backoff:next(Key, H, At) end, plugin_backoff:new(), Crashes),
+    ?assertEqual({[250, 500, 1000, 2000, 4000, 8000, 16000, 16000, 250, 250], [a]}, {Pauses, maps:keys(History)}).
 
 %% ---- Queue state ----
 

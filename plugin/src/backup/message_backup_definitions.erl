@@ -100,8 +100,12 @@ add_exchange(#{<<"type">> := Type, <<"durable">> := Durable, <<"auto_delete">> :
 add_queue(#{<<"durable">> := Durable, <<"auto_delete">> := AutoDelete} = Item, User)
   when is_boolean(Durable), is_boolean(AutoDelete) ->
     #resource{virtual_host = VHost} = Name = new_name(queue, Item),
-    Arguments = rabbit_amqqueue:augment_declare_args(VHost, Durable, false, AutoDelete, arguments(Item)),
+    Arguments = rabbit_amqqueue:augment_declare_args(VHost, Durable, false, AutoDelete, lists:filter(fun is_valid/1, arguments(Item))),
     rabbit_amqqueue:exists(Name) orelse done(rabbit_amqqueue:declare(Name, Durable, AutoDelete, Arguments, none, User)).
+
+%% The stream protocol accepts a maximum age without a unit, which has no effect. A declaration refuses it.
+is_valid({<<"x-max-age">>, longstr, Age}) -> is_integer(rabbit_amqqueue:check_max_age(Age));
+is_valid(_) -> true.
 
 add_binding(#{<<"vhost">> := VHost, <<"source">> := <<_, _/binary>> = Source, <<"routing_key">> := <<Key/binary>>,
               <<"destination">> := Destination, <<"destination_type">> := Kind} = Item, User)

@@ -1,7 +1,7 @@
 %% Turns a backup's bytes into messages. A backup comes from a bucket, and is trusted no more than a client: decoding
 %% creates no atom and no function, and takes memory only in proportion to the input.
 -module(message_backup_terms).
--export([messages/1, check/1]).
+-export([messages/1, check/1, routing_keys/1]).
 
 -define(VERSION, 131).
 -define(SMALL_TUPLE, 104).
@@ -39,7 +39,12 @@ bounded(Name, Duration) when Name =:= ttl; Name =:= dead_letter_ttl; Name =:= de
     true = Duration =:= undefined orelse is_integer(Duration),
     delayed_exchange_time:bounded(Duration);
 bounded(dt, Time) when is_integer(Time) -> delayed_exchange_time:deadline(Time);
+bounded(rk, Keys) -> routing_keys(Keys);
 bounded(_, Value) -> Value.
+
+%% A message needs one, but a stream's entry can have none, or values of any type.
+routing_keys(Keys) ->
+    case [Key || <<Key/binary>> <- Keys] of [] -> [<<>>]; Valid -> Valid end.
 
 is_data([Head | Tail]) -> is_data(Head) andalso is_data(Tail);
 is_data(Tuple) when is_tuple(Tuple) -> is_data(tuple_to_list(Tuple));

@@ -11,7 +11,7 @@
 %% that RabbitMQ allows a declaration.
 -define(EVERY, 10000).
 -define(CHECKS, 8).
-%% The checks at which a stopped replica is started. After the last they count anew, so the pauses stay below 3 minutes.
+%% The checks at which a stopped replica is started. After the last they count anew, so no pause exceeds 2 minutes.
 -define(RESTARTS, [3, 6, 12, 24]).
 %% Milliseconds for a call.
 -define(TIMEOUT, 5000).

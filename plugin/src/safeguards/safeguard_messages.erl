@@ -2,10 +2,13 @@
 %% for a consumer of another protocol, long after it confirmed it, and a failure then crashes whichever process holds it.
 -module(safeguard_messages).
 -include_lib("amqp10_common/include/amqp10_framing.hrl").
--export([convert/4, x_header/3, from_091/3, infer_type/2, urn_string_to_uuid/2, get_property/3, init_from_stream/3]).
+-export([convert/4, x_header/3, from_091/3, infer_type/2, urn_string_to_uuid/2, get_property/3, init_from_stream/3,
+         ensure_content_decoded/2, encode_described/4, basic_get/6]).
 
 -guards([{mc, convert, 3}, {mc, x_header, 2}, {mc_amqpl, from_091, 2}, {mc_util, infer_type, 1},
-         {mc_util, urn_string_to_uuid, 1}, {mc_amqp, get_property, 2}, {mc_amqp, init_from_stream, 2}]).
+         {mc_util, urn_string_to_uuid, 1}, {mc_amqp, get_property, 2}, {mc_amqp, init_from_stream, 2},
+         {rabbit_binary_parser, ensure_content_decoded, 1}, {amqp10_framing, encode_described, 3},
+         {rabbit_mgmt_wm_queue_get, basic_get, 5}]).
 
 %% If the message does not convert, its fields that do not are turned into text or left out. The stored one is unchanged.
 convert(_, Protocol, {mc, Protocol, _, _} = Msg, _) -> Msg;
@@ -49,7 +52,33 @@ get_property(Get, Name, Msg) -> Get(Name, Msg).
 
 %% Stream protocol clients can store any bytes. A consumer of another protocol gets those as a message's body.
 init_from_stream(Init, Entry, #{<<"x-stream-offset">> := _} = Annotations) ->
-    try Init(Entry, Annotations)
+    try with_routing_key(Init(Entry, Annotations))
     catch _:_ -> Init(iolist_to_binary(amqp10_framing:encode_bin(#'v1_0.data'{content = Entry})), Annotations)
     end;
 init_from_stream(Init, Entry, Annotations) -> Init(Entry, Annotations).
+
+%% The entry's `x-cc` annotation replaces the routing keys, whatever it holds.
+with_routing_key(Msg) -> mc:set_annotation(rk, message_backup_terms:routing_keys(mc:routing_keys(Msg)), Msg).
+
+%% A null in annotations is decoded as `undefined`, which cannot be encoded again.
+encode_described(Encode, Kind, Code, Section) ->
+    case Encode(Kind, Code, Section) of
+        {described, Descriptor, {map, Pairs}} ->
+            {described, Descriptor, {map, [{Name, case Value of undefined -> null; _ -> Value end} || {Name, Value} <- Pairs]}};
+        Described -> Described
+    end.
+
+%% The HTTP API acknowledges the messages before it encodes them as JSON, which fails on bytes that are not UTF-8.
+basic_get(Get, Channel, Queue, Mode, Encoding, Truncate) ->
+    case Get(Channel, Queue, Mode, Encoding, Truncate) of
+        none -> none;
+        Fields -> [{Name, case Name of payload -> Value; _ -> message_backup_text:escape(Value, 1 bsl 32) end} || {Name, Value} <- Fields]
+    end.
+
+%% Erlang has no NaN or infinity, so such a message cannot be accepted. Without this, the connection closes with no reason.
+ensure_content_decoded(Decode, Content) ->
+    try Decode(Content)
+    catch error:function_clause:Stack ->
+        Name = case Stack of [{_, parse_table, [<<Size, Key:Size/binary, _/binary>>], _} | _] -> Key; _ -> <<"an array">> end,
+        rabbit_misc:precondition_failed("the header value in ~0p is NaN, infinite or malformed", [binary_to_list(Name)])
+    end.

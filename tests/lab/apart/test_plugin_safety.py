@@ -16,7 +16,7 @@ from tests.lab.apart.brokers import build_plugin, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
-ALL_ON = dict.fromkeys(("delayed_exchange", "compatibility", "backup", "failover", "budgets"), "on")
+ALL_ON = dict.fromkeys(("delayed_exchange", "compatibility", "backup", "failover", "budgets", "safeguards"), "on")
 
 AS_IN_4_2 = """
 Name = '%2F_old',
@@ -126,7 +126,7 @@ def test_a_part_that_keeps_crashing_fails_alone_and_starts_again(brokers):
 
 
 def test_delays_work_with_every_optional_part_off(brokers):
-    brokers.parts_off = ["compatibility", "backup", "failover"]
+    brokers.parts_off = ["compatibility", "backup", "failover", "safeguards"]
     brokers.kill(3)
     brokers.start(3)
     await_parts(brokers, 3, ALL_ON | dict.fromkeys(brokers.parts_off, "off"))

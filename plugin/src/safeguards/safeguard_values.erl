@@ -1,6 +1,6 @@
-%% Keeps durations and deadlines within the range of Erlang's timers, about 292 years. Beyond it a queue's process
-%% crashes, and a quorum queue crashes again on every member that becomes its leader, because the value is in its log.
--module(safeguard_timers).
+%% Keeps arguments, policies and annotations within what a queue can handle. Above all, Erlang's timers end at about 292
+%% years. Beyond that a quorum queue crashes on every member that becomes its leader, because the value is in its log.
+-module(safeguard_values).
 -export([args_policy_lookup/4, consume/4, settle/6, apply/5, handle_aux/7]).
 
 %% Where values enter a queue, on any protocol.
@@ -11,14 +11,26 @@
 -define(DURATIONS, [<<"message-ttl">>, <<"expires">>, <<"consumer-timeout">>, <<"consumer-disconnected-timeout">>,
                     <<"delayed-retry-min">>, <<"delayed-retry-max">>]).
 -define(DELIVERY_TIME, <<"x-opt-delivery-time">>).
+%% Bytes. A stream whose segments are smaller than their header confirms nothing.
+-define(SMALLEST_SEGMENT, 1000).
 -define(LONG_MAX, (1 bsl 63 - 1)).
 
 %% The queue keeps its arguments and policies as they were given, so a redeclaration still matches.
-args_policy_lookup(Lookup, Name, Resolve, Q) ->
-    Value = Lookup(Name, Resolve, Q),
+args_policy_lookup(Lookup, Name, Resolve, Q) -> setting(Name, Lookup(Name, Resolve, Q)).
+
+setting(<<"stream-max-segment-size-bytes">>, Size) when is_integer(Size) -> max(Size, ?SMALLEST_SEGMENT);
+%% The stream protocol does not validate it, and the error would become part of the stream's retention.
+setting(<<"max-age">>, <<Age/binary>>) ->
+    case rabbit_amqqueue:check_max_age(Age) of {error, _} -> undefined; _ -> Age end;
+setting(Name, Value) ->
     case lists:member(Name, ?DURATIONS) of true -> delayed_exchange_time:bounded(Value); false -> Value end.
 
-consume(Consume, Q, #{args := Args} = Spec, State) -> Consume(Q, Spec#{args := lists:map(fun argument/1, Args)}, State);
+consume(Consume, Q, #{args := Args} = Spec, State) ->
+    case rabbit_misc:table_lookup(Args, <<"x-stream-offset">>) of
+        {Type, _} when Type =:= float; Type =:= double; Type =:= decimal ->
+            {error, precondition_failed, "x-stream-offset must be an integer, a timestamp or a string, not a ~ts", [Type]};
+        _ -> Consume(Q, Spec#{args := lists:map(fun argument/1, Args)}, State)
+    end;
 consume(Consume, Q, Spec, State) -> Consume(Q, Spec, State).
 
 argument({<<"x-consumer-timeout">> = Name, Type, Value}) -> {Name, Type, delayed_exchange_time:bounded(Value)};

@@ -1,0 +1,196 @@
+"""Processes are crashed on purpose. Those that teams share survive or return, and no queue loses a message."""
+
+import time
+
+import pika
+import pytest
+
+from rabbitmq_ec2.lab.images.debian import DEBIAN
+from rabbitmq_ec2.lab.images.image import ensure_image
+from rabbitmq_ec2.lab.paths import cache_directory
+from rabbitmq_ec2.node.packages.compile_plugin import NAME
+from tests.lab.apart.brokers import plain_brokers
+
+pytestmark = [pytest.mark.lab, pytest.mark.drill]
+
+HERE = {"x-queue-leader-locator": "client-local"}
+AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish", **HERE}
+
+CRASH_FOR_10_SECONDS = """
+Until = erlang:monotonic_time(millisecond) + 10000,
+Crash = fun C(Seen) ->
+    Now = [Pid || Pid <- %s, is_pid(Pid), exit(Pid, kill)],
+    timer:sleep(2),
+    case erlang:monotonic_time(millisecond) < Until of true -> C(lists:usort(Now ++ Seen)); false -> Seen end
+end,
+length(Crash([])).
+"""
+"""Kills the processes that an expression lists, as often as they return. Gives their number."""
+
+CONSUME_FOREVER = """
+Consumer = {<<"forever">>, spawn(timer, sleep, [600000])},
+Checkout = rabbit_fifo:make_checkout(Consumer, {auto, {simple_prefetch, 1}}, #{timeout => 1 bsl 63 - 1}),
+catch ra:process_command({'%2F_payments', node()}, Checkout).
+"""
+"""What `basic.consume` with `x-consumer-timeout` writes to the log. A client could not close its channel afterward."""
+
+DEAD_LETTER_WORKERS = "[Worker || {_, Worker, _, _} <- supervisor:which_children(rabbit_fifo_dlx_sup)]"
+
+
+@pytest.fixture(scope="module")
+def brokers(tmp_path_factory):
+    image = ensure_image(cache_directory(), DEBIAN)
+    with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=3, cluster=21) as brokers:
+        yield brokers
+
+
+def await_true(brokers, expression, seconds=30):
+    deadline = time.monotonic() + seconds
+    while brokers.evaluate(f"catch ({expression}).") != "true":
+        assert time.monotonic() < deadline, expression
+        time.sleep(0.5)
+
+
+def declare_with_target(channel, name):
+    channel.queue_declare(f"{name}-dead", durable=True)
+    arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": f"{name}-dead", **AT_LEAST_ONCE}
+    channel.queue_declare(name, durable=True, arguments=arguments)
+
+
+def reject_one(channel, name):
+    channel.basic_publish("", name, name.encode())
+    channel.basic_reject(channel.basic_get(name)[0].delivery_tag, requeue=False)
+
+
+def take(channel, name, seconds=30):
+    with channel.connection.channel() as own:
+        return next(own.consume(name, auto_ack=True, inactivity_timeout=seconds))[2]
+
+
+def test_crashing_dead_letter_workers_back_off_and_leave_their_supervisor_alone(brokers):
+    names = [f"work-{number}" for number in range(12)]
+    with brokers.channel() as channel:
+        for name in names:
+            declare_with_target(channel, name)
+    supervisor = brokers.evaluate("whereis(rabbit_fifo_dlx_sup).")
+    crashes = int(brokers.evaluate(CRASH_FOR_10_SECONDS % DEAD_LETTER_WORKERS))
+    assert 2 * len(names) <= crashes <= 7 * len(names)
+    assert brokers.evaluate("whereis(rabbit_fifo_dlx_sup).") == supervisor
+    with brokers.channel() as channel:
+        for name in names:
+            reject_one(channel, name)
+        for name in names:
+            assert take(channel, f"{name}-dead") == name.encode()
+            channel.queue_delete(name)
+
+
+def test_the_worker_of_a_deleted_queue_is_not_restarted(brokers):
+    brokers.evaluate('supervisor:start_child(rabbit_fifo_dlx_sup, [rabbit_misc:r(<<"/">>, queue, <<"deleted">>)]).')
+    assert brokers.evaluate(CRASH_FOR_10_SECONDS % DEAD_LETTER_WORKERS) == "0"
+
+
+@pytest.mark.parametrize(
+    ("name", "fault"),
+    [
+        ("killed", "exit(whereis(rabbit_fifo_dlx_sup), kill)"),
+        ("stopped", "supervisor:terminate_child(rabbit_sup, rabbit_fifo_dlx_sup)"),
+        ("unwatched", "exit(whereis(safeguard_dead_letters), kill), exit(whereis(rabbit_fifo_dlx_sup), kill)"),
+    ],
+)
+def test_the_dead_letter_supervisor_returns_with_its_workers(brokers, name, fault):
+    with brokers.channel() as channel:
+        declare_with_target(channel, name)
+        brokers.evaluate(f"{fault}.")
+        reject_one(channel, name)
+        assert take(channel, f"{name}-dead") == name.encode()
+        declare_with_target(channel, f"after-{name}")
+
+
+def test_a_crashing_delay_worker_backs_off_and_loses_nothing(brokers):
+    with brokers.channel() as channel:
+        channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+        channel.queue_declare("due", durable=True)
+        channel.queue_bind("due", "later")
+        channel.basic_publish("later", "", b"due", pika.BasicProperties(headers={"x-delay": 5000}))
+        workers = "[W || N <- [node() | nodes()], W <- maps:values(gen_server:call({delayed_exchange_manager, N}, all))]"
+        assert 2 <= int(brokers.evaluate(CRASH_FOR_10_SECONDS % workers)) <= 7
+        assert take(channel, "due") == b"due"
+
+
+@pytest.mark.parametrize("process", ["rabbit_core_metrics_gc", "rabbit_quorum_queue_periodic_membership_reconciliation"])
+def test_a_supervisor_that_exceeded_its_restarts_returns(brokers, process):
+    before = brokers.evaluate(f"whereis({process}_sup).")
+    brokers.evaluate(f"[begin catch exit(whereis({process}), kill), timer:sleep(50) end || _ <- lists:seq(1, 20)].")
+    await_true(brokers, f"is_pid(whereis({process}))")
+    assert brokers.evaluate(f"whereis({process}_sup).") != before
+
+
+def test_a_crashed_event_handler_returns(brokers):
+    handler = "rabbit_connection_tracking_handler"
+    assert brokers.evaluate(f"gen_event:delete_handler(rabbit_event, {handler}, []).") == "ok"
+    await_true(brokers, f"lists:member({handler}, gen_event:which_handlers(rabbit_event))")
+
+
+def test_a_member_that_ra_gave_up_on_returns(brokers):
+    with brokers.channel() as channel:
+        channel.queue_declare("given-up", durable=True)
+        channel.basic_publish("", "given-up", b"kept")
+    members = "[erpc:call(N, erlang, whereis, ['%2F_given-up']) || N <- [node() | nodes()]]"
+    brokers.evaluate(CRASH_FOR_10_SECONDS % members)
+    assert brokers.evaluate(f"{members}.") == "[undefined,undefined,undefined]"
+    await_true(brokers, f"lists:all(fun is_pid/1, {members})", 60)
+    with brokers.channel() as channel:
+        assert take(channel, "given-up") == b"kept"
+
+
+def test_a_timeout_of_never_survives_the_loss_of_the_consumers_node(brokers):
+    with brokers.channel() as channel:
+        channel.queue_declare("patient", durable=True, arguments={"x-consumer-disconnected-timeout": 2**63 - 1, **HERE})
+        channel.basic_publish("", "patient", b"held")
+    leader = brokers.evaluate("whereis('%2F_patient').")
+    with pytest.raises(pika.exceptions.AMQPConnectionError), brokers.channel(3) as channel:  # noqa: PT012
+        assert next(channel.consume("patient", inactivity_timeout=10))[2] == b"held"
+        brokers.kill(3)
+        channel.connection.sleep(5)
+    with brokers.channel() as channel:
+        channel.connection.sleep(3)
+        channel.basic_publish("", "patient", b"next")
+        assert take(channel, "patient") == b"next"
+    assert brokers.evaluate("whereis('%2F_patient').") == leader
+    brokers.start(3)
+    brokers.wait()
+
+
+def test_one_virtual_hosts_retained_messages_cannot_end_mqtt_and_a_stopped_plugin_returns(tmp_path):
+    image = ensure_image(cache_directory(), DEBIAN)
+    with plain_brokers(image, tmp_path, count=1, cluster=22, plugins=[NAME, "rabbitmq_mqtt"]) as broker:
+        await_true(broker, "rabbit:is_booted()")
+        shared = "{whereis(rabbit_mqtt_sup), whereis(rabbit_mqtt_retainer_sup)}."
+        before = broker.evaluate(shared)
+        stores = "[Store || {_, Store, _, _} <- supervisor:which_children(rabbit_mqtt_retainer_sup)]"
+        assert int(broker.evaluate(CRASH_FOR_10_SECONDS % stores)) > 6
+        assert broker.evaluate(shared) == before
+        await_true(broker, f"is_pid(hd({stores}))")
+        broker.evaluate("exit(whereis(rabbit_mqtt_sup), kill).")
+        await_true(broker, "is_pid(whereis(rabbit_mqtt_retainer_sup))")
+        assert broker.evaluate(shared) != before
+
+
+def test_a_queue_that_crashed_without_the_safeguards_returns_with_its_messages(tmp_path):
+    with plain_brokers(ensure_image(cache_directory(), DEBIAN), tmp_path, count=1, cluster=22) as broker:
+
+        def restart(parts_off):
+            broker.parts_off = parts_off
+            broker.kill(1)
+            broker.start(1)
+            broker.wait()
+
+        with broker.channel() as channel:
+            channel.queue_declare("payments", durable=True)
+            channel.basic_publish("", "payments", b"kept")
+        restart(["safeguards", "failover"])
+        broker.evaluate(CONSUME_FOREVER)
+        await_true(broker, "whereis('%2F_payments') =:= undefined")
+        restart([])
+        with broker.channel() as channel:
+            assert take(channel, "payments") == b"kept"
