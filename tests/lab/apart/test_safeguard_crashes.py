@@ -1,7 +1,5 @@
 """Processes are crashed on purpose. Those that teams share survive or return, and no queue loses a message."""
 
-import time
-
 import pika
 import pytest
 
@@ -11,7 +9,7 @@ from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
 from tests.lab.apart.brokers import plain_brokers
 
-pytestmark = [pytest.mark.lab, pytest.mark.drill]
+pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.expects_crash("reason: killed|exit: killed")]
 
 HERE = {"x-queue-leader-locator": "client-local"}
 AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish", **HERE}
@@ -27,10 +25,17 @@ length(Crash([])).
 """
 """Kills the processes that an expression lists, as often as they return. Gives their number."""
 
+AWAIT = """
+Holds = fun(_) -> (catch (%s)) =:= true orelse timer:sleep(100) =/= ok end,
+lists:any(Holds, lists:seq(1, 10 * %d)).
+"""
+
 CONSUME_FOREVER = """
+Queue = monitor(process, '%2F_payments'),
 Consumer = {<<"forever">>, spawn(timer, sleep, [600000])},
 Checkout = rabbit_fifo:make_checkout(Consumer, {auto, {simple_prefetch, 1}}, #{timeout => 1 bsl 63 - 1}),
-catch ra:process_command({'%2F_payments', node()}, Checkout).
+ra:pipeline_command({'%2F_payments', node()}, Checkout),
+receive {'DOWN', Queue, _, _, _} -> crashed after 20000 -> survived end.
 """
 """What `basic.consume` with `x-consumer-timeout` writes to the log. A client could not close its channel afterward."""
 
@@ -45,10 +50,7 @@ def brokers(tmp_path_factory):
 
 
 def await_true(brokers, expression, seconds=30):
-    deadline = time.monotonic() + seconds
-    while brokers.evaluate(f"catch ({expression}).") != "true":
-        assert time.monotonic() < deadline, expression
-        time.sleep(0.5)
+    assert brokers.evaluate(AWAIT % (expression, seconds)) == "true", expression
 
 
 def declare_with_target(channel, name):
@@ -84,6 +86,7 @@ def test_crashing_dead_letter_workers_back_off_and_leave_their_supervisor_alone(
             channel.queue_delete(name)
 
 
+@pytest.mark.expects_crash("not_found")
 def test_the_worker_of_a_deleted_queue_is_not_restarted(brokers):
     brokers.evaluate('supervisor:start_child(rabbit_fifo_dlx_sup, [rabbit_misc:r(<<"/">>, queue, <<"deleted">>)]).')
     assert brokers.evaluate(CRASH_FOR_10_SECONDS % DEAD_LETTER_WORKERS) == "0"
@@ -112,12 +115,17 @@ def test_a_crashing_delay_worker_backs_off_and_loses_nothing(brokers):
         channel.queue_declare("due", durable=True)
         channel.queue_bind("due", "later")
         channel.basic_publish("later", "", b"due", pika.BasicProperties(headers={"x-delay": 5000}))
-        workers = "[W || N <- [node() | nodes()], W <- maps:values(gen_server:call({delayed_exchange_manager, N}, all))]"
+        workers = (
+            "[W || N <- [node() | nodes()], W <- maps:values(gen_server:call({delayed_exchange_manager, N}, all))]"
+        )
         assert 2 <= int(brokers.evaluate(CRASH_FOR_10_SECONDS % workers)) <= 7
         assert take(channel, "due") == b"due"
 
 
-@pytest.mark.parametrize("process", ["rabbit_core_metrics_gc", "rabbit_quorum_queue_periodic_membership_reconciliation"])
+@pytest.mark.expects_crash("reached_max_restart_intensity")
+@pytest.mark.parametrize(
+    "process", ["rabbit_core_metrics_gc", "rabbit_quorum_queue_periodic_membership_reconciliation"]
+)
 def test_a_supervisor_that_exceeded_its_restarts_returns(brokers, process):
     before = brokers.evaluate(f"whereis({process}_sup).")
     brokers.evaluate(f"[begin catch exit(whereis({process}), kill), timer:sleep(50) end || _ <- lists:seq(1, 20)].")
@@ -136,9 +144,9 @@ def test_a_member_that_ra_gave_up_on_returns(brokers):
         channel.queue_declare("given-up", durable=True)
         channel.basic_publish("", "given-up", b"kept")
     members = "[erpc:call(N, erlang, whereis, ['%2F_given-up']) || N <- [node() | nodes()]]"
-    brokers.evaluate(CRASH_FOR_10_SECONDS % members)
-    assert brokers.evaluate(f"{members}.") == "[undefined,undefined,undefined]"
-    await_true(brokers, f"lists:all(fun is_pid/1, {members})", 60)
+    stop = "[ra:stop_server(quorum_queues, {'%2F_given-up', N}) || N <- [node() | nodes()]]"
+    assert brokers.evaluate(f"{stop}, {members}.") == "[undefined,undefined,undefined]"
+    await_true(brokers, f"lists:all(fun is_pid/1, {members})", 45)
     with brokers.channel() as channel:
         assert take(channel, "given-up") == b"kept"
 
@@ -161,6 +169,7 @@ def test_a_timeout_of_never_survives_the_loss_of_the_consumers_node(brokers):
     brokers.wait()
 
 
+@pytest.mark.expects_crash("rabbit_mqtt")
 def test_one_virtual_hosts_retained_messages_cannot_end_mqtt_and_a_stopped_plugin_returns(tmp_path):
     image = ensure_image(cache_directory(), DEBIAN)
     with plain_brokers(image, tmp_path, count=1, cluster=22, plugins=[NAME, "rabbitmq_mqtt"]) as broker:
@@ -176,6 +185,7 @@ def test_one_virtual_hosts_retained_messages_cannot_end_mqtt_and_a_stopped_plugi
         assert broker.evaluate(shared) != before
 
 
+@pytest.mark.expects_crash("%2F_payments", "ra_server_sup", "rabbit_fifo_dlx_worker")
 def test_a_queue_that_crashed_without_the_safeguards_returns_with_its_messages(tmp_path):
     with plain_brokers(ensure_image(cache_directory(), DEBIAN), tmp_path, count=1, cluster=22) as broker:
 
@@ -189,8 +199,7 @@ def test_a_queue_that_crashed_without_the_safeguards_returns_with_its_messages(t
             channel.queue_declare("payments", durable=True)
             channel.basic_publish("", "payments", b"kept")
         restart(["safeguards", "failover"])
-        broker.evaluate(CONSUME_FOREVER)
-        await_true(broker, "whereis('%2F_payments') =:= undefined")
+        assert broker.evaluate(CONSUME_FOREVER) == "crashed"
         restart([])
         with broker.channel() as channel:
             assert take(channel, "payments") == b"kept"

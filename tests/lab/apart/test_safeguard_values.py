@@ -2,9 +2,9 @@
 
 import math
 import re
-import struct
 import time
 from decimal import Decimal
+from types import SimpleNamespace
 
 import pika
 import pytest
@@ -134,11 +134,6 @@ def test_a_stream_keeps_decimals_as_exact_text_and_all_else_that_it_can_express(
 
 
 def test_a_header_that_erlang_cannot_represent_is_refused_by_name(broker, monkeypatch):
-    def encode_double(pieces, value):  # pika has no floats
-        pieces.append(struct.pack(">cd", b"d", value))
-        return 9
-
-    with broker.channel() as channel, monkeypatch.context() as patch:
-        patch.setattr(pika.data, "encode_value", encode_double)
-        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match=r"ratio.* is NaN"):
-            channel.basic_publish("", "nowhere", b"", pika.BasicProperties(headers={"ratio": math.nan}))
+    monkeypatch.setattr(pika.data, "math", SimpleNamespace(isfinite=lambda _: True))  # other clients send it
+    with broker.channel() as channel, pytest.raises(pika.exceptions.ChannelClosedByBroker, match=r"ratio.* is NaN"):
+        channel.basic_publish("", "nowhere", b"", pika.BasicProperties(headers={"ratio": math.nan}))
