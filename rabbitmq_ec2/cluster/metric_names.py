@@ -35,6 +35,8 @@ READY, UNACKNOWLEDGED = "MessagesReady", "MessagesUnacknowledged"
 PUBLISHED, CONFIRMED = "PublishRate", "ConfirmRate"
 DELAYED_LATE = "DelayedMessagesLate"
 """The worst lateness of a delayed message in the last minute, among the delay queues that this node leads."""
+PROBE_FAILING = "ProbeFailing"
+"""1 while this node's probe keeps failing, else 0."""
 
 OF_NODE = {
     RUNNING: "Count",
@@ -51,6 +53,7 @@ OF_NODE = {
     PUBLISHED: "Count/Second",
     CONFIRMED: "Count/Second",
     DELAYED_LATE: "Seconds",
+    PROBE_FAILING: "Count",
 }
 """The unit of each metric that a node measures of itself."""
 

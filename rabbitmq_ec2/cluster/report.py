@@ -118,6 +118,9 @@ class Health:
     volume: dict[str, Any] = field(default_factory=dict)
     """Of a mounted EBS volume: `id`, the file system's `size_gib` and `free_gib`, `used_percent` of the space above
     RabbitMQ's free disk limit, and a `pending` modification."""
+    probe: dict[str, str] = field(default_factory=dict)
+    """`state` is `off`, `pending` (no result yet, or a failure that has not lasted), `passing` or `failing`. A failing
+    probe adds the `function` that clients lack, and its `error`. Empty for agents before release 0.5."""
 
 
 @dataclass(frozen=True)

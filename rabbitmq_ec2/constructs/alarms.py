@@ -46,6 +46,9 @@ DELAYED_LATE_SECONDS = 60
 LEADER_CHANGE_MINUTES = 2
 """Only a queue's leader reports it. A sample during a leader change reads 0, which must not clear an alarm."""
 
+RESTART_MINUTES = 2
+"""After a restart of the broker or the agent, the probe has no result at first, which must not clear its alarm."""
+
 MEMORY_PERCENT = 90
 """Of the high watermark. At 100 % all publishers are blocked."""
 
@@ -153,6 +156,7 @@ def cluster_alarms(
         ),
         alarms.any_of("stale-backup", "Backups are failing or overdue.", _backups(alarms, measures)),
         *_vault(alarms, measures),
+        *_self_checks(alarms, measures),
         *_reserves(alarms, measures),
     ]
 
@@ -300,6 +304,21 @@ def _vault(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]:
         minutes=4, spare_minutes=21, no_data=SILENCE_IS_FINE, section="stale-backup-vault",
     )
     return [alarms.any_of("stale-backup-vault", "Backups are not reaching the vault.", [*causes, staging])]
+
+
+def _self_checks(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]:
+    """These find faults of any cause, so no composite alarm may hide them."""
+    found = [
+        alarms.on(
+            "probe-failing",
+            "A node runs but does not serve clients: its probe keeps failing.",
+            measures.cluster(names.PROBE_FAILING), ">", 0, minutes=3, no_data=SILENCE_IS_FINE,
+            spare_minutes=RESTART_MINUTES,
+        ),
+    ]
+    for alarm in found:
+        alarms.tell(alarm)
+    return found
 
 
 def _reserves(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]:

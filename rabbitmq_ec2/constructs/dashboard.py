@@ -21,6 +21,7 @@ def dashboard(
     """The dashboard of one cluster; `alarms` are those that tell somebody."""
     rows: list[Row] = [
         ("Availability", _service(measures)),
+        ("Self-checks", _self_checks(measures)),
         ("Saturation", _reserves(measures)),
         ("Activity", _changes(measures)),
     ]
@@ -43,6 +44,10 @@ def _service(measures: Measures) -> Sequence[cloudwatch.IWidget]:
         graph("Published, messages/s", *measures.each_node(names.PUBLISHED)),
         graph(f"{measures.environment.storage_kind.upper()} write latency, ms", *measures.each_node(names.EFS_WRITE)),
     )
+
+
+def _self_checks(measures: Measures) -> Sequence[cloudwatch.IWidget]:
+    return (graph("Probe failing (function: rabbitmq-ec2 status)", *measures.each_node(names.PROBE_FAILING)),)
 
 
 def _storage(measures: Measures) -> cloudwatch.IWidget:

@@ -84,6 +84,8 @@ class Host:
         """When a peer's host last failed to answer. A short outage can fall between two runs of a slow task."""
         self.failing_tasks: dict[str, str] = {}
         """The last error of each agent task that keeps failing."""
+        self.probe: dict[str, str] = {"state": "off"}
+        """See `Health.probe`. Other threads read it, so replace it instead of changing it."""
         self.leaving = threading.Event()
         """Set once this instance is to end. It is still a member like any other while it waits for its turn."""
         self.stopping = threading.Event()

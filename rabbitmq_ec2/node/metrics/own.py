@@ -37,6 +37,7 @@ class OwnMetrics:
     def read(self) -> Values:
         """Asks the broker, and what the node has stored about itself in the node table."""
         values = {names.LOCAL_DISK: self._local_disk(), **self._volume(), **self._broker()}
+        values[names.PROBE_FAILING] = float(self._host.probe["state"] == "failing")
         try:
             return {**values, **self._health(), **self._boot()}
         except AwsError as error:

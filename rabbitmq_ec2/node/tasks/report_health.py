@@ -31,6 +31,7 @@ class ReportHealth:
         mounted = host.mount.is_there
         seen = {"mounted": mounted, "consul": self._consul(), "versions": self._versions()}
         seen["failing_tasks"] = host.failing_tasks.copy()
+        seen["probe"] = host.probe.copy()
         if seen == self._said and host.clock.monotonic() - self._said_at < REPORT_EVERY_SECONDS:
             return
         self._said, self._said_at = seen, host.clock.monotonic()

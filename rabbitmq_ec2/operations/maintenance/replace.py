@@ -23,6 +23,9 @@ POLL_SECONDS = 2.0
 OF_APPLICATIONS = ("-held-messages:", "-full-queue:", "-many-queues:", "-crashed-queues:")
 """Alarms about what applications do with their messages. They speak against no replacement."""
 
+OF_SELF_CHECKS = ("-probe-failing:", "-agent-task-failing:", "-maintenance-lock-held:")
+"""Alarms whose fix may be a replacement. The lock is an objection for as long as it is held."""
+
 OF_ROTATIONS = ("-rotation-function:", "-unfinished-rotation:")
 """Alarms that only another rotation ends."""
 
@@ -41,7 +44,7 @@ def objections(seen: Survey, but: Sequence[str] = ()) -> list[str]:
         found.append(f"{seen.lock.holder_node} holds the maintenance lock ({seen.lock.reason})")
     if seen.alarms is None:
         found.append("the alarms cannot be read")
-    unimportant = (*OF_APPLICATIONS, "-stale-backup-", *but)
+    unimportant = (*OF_APPLICATIONS, *OF_SELF_CHECKS, "-stale-backup-", *but)
     return found + [f"alarm {what}" for what in seen.alarms or () if not any(name in what for name in unimportant)]
 
 

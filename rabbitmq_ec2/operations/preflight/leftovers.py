@@ -11,6 +11,7 @@ from rabbitmq_ec2.operations.preflight.target import Target
 ALARMS = (
     *("efs-", "healthy-nodes-", "no-instance-", "outbox-", "outage", "no-spare-node", "slow-storage", "silent-node"),
     *("queues-without-leader", "not-whole", "consul-leader", "memory", "full-queue", "held-messages", "file-handles"),
+    *("probe-failing", "agent-task-failing", "maintenance-lock-held"),
     *("local-disk", "delayed-messages-late", "failed-rotation", "rotation-function", "unfinished-rotation"),
     *("ebs-", "stale-backup", "many-queues", "crashed-queues"),
 )

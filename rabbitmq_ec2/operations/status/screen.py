@@ -1,5 +1,6 @@
 """How the state of a cluster is shown: tables for people, the same as JSON for programs."""
 
+from collections import Counter
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any
@@ -114,6 +115,8 @@ def _facts(seen: Survey) -> list[tuple[str, str]]:
         facts.append(("Streams", f"{len(streams)}, {'not all' if is_short else 'all'} fully replicated"))
     if seen.broker and seen.broker.delayed:
         facts.append(("Delayed", _delayed(seen.broker)))
+    if probes := Counter(told.probe["state"] for told in seen.current_health().values() if told.probe):
+        facts.append(("Probe", ", ".join(f"{state} on {n} of {len(seen.nodes)} nodes" for state, n in probes.items())))
     if seen.broker and (off := seen.broker.plugin_parts("off")):
         facts.append(("Plugin", f"off: {'; '.join(off)}"))
     if longest := seen.longest_queues():

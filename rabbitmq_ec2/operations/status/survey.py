@@ -107,7 +107,7 @@ class Survey:
         degraded = [f"{node.name}: {node.progress}" for node in self.nodes if not node.is_ready]
         degraded += self.broker_objections() + self.unfinished_rotations()
         degraded += self._host_findings() + self._lock_findings() + [f"alarm: {name}" for name in self.alarms or ()]
-        degraded += self._volume_findings()
+        degraded += self._probe_findings() + self._volume_findings()
         degraded += self.broker.plugin_faults() if self.broker else []
         degraded += self._crash_findings() + self._stream_findings() + self._task_findings() + self._backup_findings()
         unknown = [Finding("unknown", self.cluster, reason) for reason in self.missing]
@@ -116,6 +116,15 @@ class Survey:
     def unfinished_rotations(self) -> list[str]:
         """Secrets whose last change has not come to its end, and what to do: as the nodes say."""
         return sorted({what for report in self._recent_reports() for what in report.unfinished})
+
+    def current_health(self) -> dict[str, Health]:
+        """The recent reports of the nodes' present instances, by node."""
+        return {
+            node.name: told
+            for node in self.nodes
+            if (told := self.health.get(node.name)) and told.instance_id == node.instance_id
+            if age_seconds(told.updated_at, self.at) <= STALE_SECONDS
+        }
 
     def _recent_reports(self) -> list[QueueReport]:
         return [report for report in self.queues if age_seconds(report.updated_at, self.at) < STALE_SECONDS]
@@ -138,13 +147,12 @@ class Survey:
         found = []
         addresses = {node.address for node in self.nodes if node.address}
         for node in self.nodes:
-            record, told = self.ownership.get(node.name, Ownership()), self.health.get(node.name)
+            record, told = self.ownership.get(node.name, Ownership()), self.current_health().get(node.name)
             if node.is_ready and record.owner != node.instance_id:
                 found.append(f"{node.name}: owned by {record.owner or 'nobody'}, not by {node.instance_id}")
             if record.rebuild:
                 found.append(f"{node.name}: a rebuild was requested at {record.rebuild}")
-            is_recent = told is not None and age_seconds(told.updated_at, self.at) <= STALE_SECONDS
-            if told is None or told.instance_id != node.instance_id or not is_recent:
+            if told is None:
                 if node.is_ready:
                     found.append(f"{node.name}: its agent has not reported for {STALE_SECONDS:.0f} s")
                 continue
@@ -158,6 +166,14 @@ class Survey:
             elif len(addresses) == len(self.nodes) and peers != addresses:
                 found.append(f"{node.name}: Consul's peers are {', '.join(sorted(peers)) or 'none'}")
         return found
+
+    def _probe_findings(self) -> list[str]:
+        """No text begins with a node's name: replacing nodes may be the only way to fix a fault that all have."""
+        return [
+            f"the probe of {told.probe['function']} is failing on {name}: {told.probe['error']}"
+            for name, told in self.current_health().items()
+            if told.probe.get("state") == "failing"
+        ]
 
     # A team can cause these, so they must not stop a roll: no text begins with a node's name.
 

@@ -124,6 +124,7 @@ def test_a_node_of_a_healthy_cluster_sends_every_metric(world: World, publish: P
         names.PUBLISHED: 2,
         names.CONFIRMED: 0,
         names.DELAYED_LATE: 0.25,
+        names.PROBE_FAILING: 0,
     }
     common = sent(world)
     assert own.items() < common.items()
@@ -141,7 +142,7 @@ def test_a_node_of_a_healthy_cluster_sends_every_metric(world: World, publish: P
     }
 
 
-def test_a_node_has_at_most_43_series_and_none_named_after_a_queue(world: World, publish: PublishMetrics) -> None:
+def test_a_node_has_at_most_45_series_and_none_named_after_a_queue(world: World, publish: PublishMetrics) -> None:
     many = "\n".join(f'rabbitmq_detailed_queue_messages{{vhost="/",queue="q{n}"}} {n}' for n in range(1000))
     world.loopback.on("GET /metrics/detailed", many)
     series = set()
@@ -151,7 +152,7 @@ def test_a_node_has_at_most_43_series_and_none_named_after_a_queue(world: World,
     for _, request in world.cloudwatch.calls:
         for datum in request["MetricData"]:
             series.add((datum["MetricName"], *((of["Name"], of["Value"]) for of in datum["Dimensions"])))
-    assert len(series) <= 43
+    assert len(series) <= 45
     assert {name for name, *_ in series} == {*names.OF_NODE, *names.OF_CLUSTER}
     assert "q999" not in str(series)
 
@@ -283,3 +284,10 @@ def test_delayed_messages_count_against_their_own_cap(world: World, publish: Pub
     world.loopback.on("GET /metrics/detailed", SIZES.replace(" 50000", " 945000"))
     publish()
     assert sent(world)[names.FULLEST_QUEUE] == 90
+
+
+@pytest.mark.parametrize(("state", "value"), [("off", 0), ("pending", 0), ("passing", 0), ("failing", 1)])
+def test_only_a_failing_probe_counts(world, publish, state, value):
+    publish._host.probe = {"state": state}
+    publish()
+    assert sent(world)[names.PROBE_FAILING] == sent(world, names.NODE)[names.PROBE_FAILING] == value

@@ -35,6 +35,7 @@ def test_a_healthy_node_tells_its_latency_its_consul_and_its_versions(world: Wor
         "updated_at": world.clock.stamp(),
         "drains_on_request": True,
         "failing_tasks": {},
+        "probe": {"state": "off"},
         "storage": "EFS",
         "volume": {},
         "mounted": True,
@@ -81,3 +82,12 @@ def test_what_stays_the_same_is_stored_twice_a_minute_and_a_change_at_once(world
 def test_the_reason_is_the_last_line_of_what_the_probe_said(world: World) -> None:
     world.programs.react(sys.executable, reaction=lambda _: Result(1, "Traceback:\n  line 1\nOSError: full"))
     assert told(world)["write_error"].endswith("OSError: full")
+
+
+def test_a_change_of_the_probe_is_reported_at_once(world):
+    host = world.boot().host
+    report = ReportHealth(host)
+    report()
+    host.probe = {"state": "failing", "function": "confirms", "error": "no confirm"}
+    report()
+    assert world.dynamodb.item(f"health/{NODE}")["probe"] == host.probe

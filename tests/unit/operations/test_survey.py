@@ -270,3 +270,30 @@ def test_a_crashed_queue_is_named_and_stops_no_roll_unless_another_queue_does():
     assert "crashed quorum queues: doomed in /" in said(seen)
     assert objections(seen) == []
     assert objections(replace(seen, broker=replace(crashed, without_member=["orders"])))
+
+
+FAILING = {"state": "failing", "function": "dead-lettering", "error": "nothing arrived"}
+
+
+def screen_of(seen):
+    console = Console(file=io.StringIO(), width=200, record=True)
+    status_screen(console, seen)
+    return console.export_text()
+
+
+def test_a_probe_that_fails_everywhere_is_named_and_lets_a_roll_deploy_the_fix():
+    told = {name: health(n, probe=FAILING) for n, name in enumerate(NAMES)}
+    seen = survey(health=told, alarms=["mq-probe-failing: ", "mq-agent-task-failing: "])
+    assert "the probe of dead-lettering is failing on mq-b: nothing arrived" in said(seen)
+    assert "Probe   failing on 3 of 3 nodes" in screen_of(seen)
+    assert objections(seen) == []
+    assert remedied_by_replacing(seen, node(0))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{"probe": {"state": state}} for state in ("off", "pending", "passing")]
+    + [{"probe": {}}, {"probe": FAILING, "instance_id": "i-before"}],
+)
+def test_no_other_probe_is_a_finding(changes):
+    assert "probe" not in said(survey(health=survey().health | {"mq-a": health(0, **changes)}))
