@@ -56,7 +56,8 @@ queues:
   max_length_bytes: 1073741824          # 1 GiB
   delivery_limit: 20
 
-virtual_host_limits: {max_queues: 200, max_connections: 500}   # for each team in virtual_hosts
+# For each team in virtual_hosts.
+virtual_host_limits: {max_queues: 200, max_connections: 500, max_channels: 4000, max_consumers: 2000, max_bytes: 5GiB}
 
 tags:
   team: messaging

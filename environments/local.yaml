@@ -40,7 +40,7 @@ access:
 
 secrets: {rotation_days: 90}            # in the lab, trigger it with `aws secretsmanager rotate-secret`
 queues: {max_length: 1000000, max_length_bytes: 1073741824, delivery_limit: 20}
-virtual_host_limits: {max_queues: 200, max_connections: 500}
+virtual_host_limits: {max_queues: 200, max_connections: 500, max_channels: 4000, max_consumers: 2000}
 virtual_hosts:
   shop: {owner: checkout}
 users:

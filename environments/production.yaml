@@ -84,12 +84,15 @@ access:
 queues:                                 # per-queue limits; a full queue rejects publishes
   max_length: 1000000
   max_length_bytes: 10737418240         # 10 GiB
+  max_stream_bytes: 1GiB                # a stream deletes its oldest messages beyond this
   delivery_limit: 20
 
 virtual_host_limits:                    # for each team in virtual_hosts, which can set its own: docs/teams.md
   max_queues: 200
   max_connections: 500
-  # max_bytes: 20GiB                    # in all of a team's queues; above it, its publishers are refused
+  max_channels: 4000                    # on each node; above it, the connection with the most is closed
+  max_consumers: 2000                   # likewise
+  max_bytes: 20GiB                      # in all of a team's queues; above it, its publishers are refused
 
 alarms:
   recipients: [rabbitmq-on-call@example.com]    # each must confirm the SNS subscription

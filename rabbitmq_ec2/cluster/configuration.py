@@ -81,6 +81,16 @@ class Queues:
     delivery_limit: int
     max_delayed_messages: int = 1_000_000
     """The limit for one delayed exchange."""
+    max_stream_bytes: int | None = None
+
+    @property
+    def stream_bytes(self) -> int:
+        """The limit for one stream."""
+        return min(self.max_length_bytes, self.max_stream_bytes or self.max_length_bytes)
+
+    def __repr__(self) -> str:
+        """Without unset limits: the digest of this text tells an upgrade whether the limits have changed."""
+        return f"Queues({', '.join(f'{name}={value}' for name, value in vars(self).items() if value is not None)})"
 
 
 @dataclass(frozen=True)

@@ -44,6 +44,8 @@ class VirtualHost:
     monitored_queues: Sequence[str] = ()
     max_bytes: int | None = field(default=None, repr=False)
     """The budget for all its queues. Not in `repr`, whose digest tells an upgrade which virtual hosts have changed."""
+    max_channels: int | None = field(default=None, repr=False)
+    max_consumers: int | None = field(default=None, repr=False)
 
 
 @dataclass(frozen=True)

@@ -48,6 +48,9 @@ OF_PLUGIN = ("drop-head:", "stream-limit:", "stream-segment:")
 BUDGET_TAG = "max-bytes="
 """With a number, the tag of a virtual host that has a budget (plugin/src/budgets/vhost_budget.erl)."""
 
+LIMIT_TAGS = {"max_bytes": BUDGET_TAG, "max_channels": "max-channels=", "max_consumers": "max-consumers="}
+"""By setting, the tags of all the limits that the plugin enforces. Only an administrator can change a tag."""
+
 DELAYED = "amq.delayed."
 """The name prefix of the queues in which the plugin keeps delayed messages. These are already confirmed, so no team's
 cap or TTL may drop them. Their own cap only refuses new messages."""
@@ -84,7 +87,7 @@ def operator_policies(queues: Queues) -> dict[str, Policy]:
         "holding-queues": _policy(_holding(), "quorum_queues", ABOVE_TEAMS, {**cap, "delivery-limit": -1}),
         "delayed-messages": _policy(_delayed(), "quorum_queues", ABOVE_TEAMS, delayed),
         DISCARD: _discard(),
-        STREAMS: _policy(".*", "streams", 0, {"max-length-bytes": queues.max_length_bytes}),
+        STREAMS: _policy(".*", "streams", 0, {"max-length-bytes": queues.stream_bytes}),
         CLASSIC_QUEUES: _policy(".*", "classic_queues", 0, cap),
     }
 

@@ -183,6 +183,7 @@ class QueuesProps(TypedDict, total=False):
 
     max_length: int
     max_length_bytes: int | str | Size
+    max_stream_bytes: int | str | Size | None
     max_delayed_messages: int | None
     delivery_limit: int
 
@@ -191,6 +192,8 @@ class VirtualHostLimitsProps(TypedDict, total=False):
     """What one team may use in total. A limit that is set nowhere does not apply."""
 
     max_connections: int | None
+    max_channels: int | None
+    max_consumers: int | None
     max_queues: int | None
     max_bytes: int | str | Size | None
 
@@ -200,6 +203,7 @@ class QueueOverridesProps(TypedDict, total=False):
 
     max_length: int | None
     max_length_bytes: int | str | Size | None
+    max_stream_bytes: int | str | Size | None
     max_delayed_messages: int | None
     delivery_limit: int | None
 
@@ -282,6 +286,8 @@ class VirtualHostProps(TypedDict, total=False):
     """One team's virtual host."""
 
     max_connections: int | None
+    max_channels: int | None
+    max_consumers: int | None
     max_queues: int | None
     max_bytes: int | str | Size | None
     owner: Required[str]

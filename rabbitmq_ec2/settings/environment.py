@@ -106,6 +106,13 @@ class Queues(Section):
         le=1024**4,
         description="Maximum total size of message bodies per queue, 1 MiB to 1 TiB. The first limit reached applies.",
     )
+    max_stream_bytes: int | None = Field(
+        default=None,
+        ge=1024**2,
+        le=1024**4,
+        description="A limit below max_length_bytes for each stream, 1 MiB to 1 TiB, because streams stay full and "
+        "no budget counts them. A stream that holds more loses its oldest messages.",
+    )
     max_delayed_messages: int | None = Field(
         default=None,
         ge=1_000,

@@ -11,7 +11,7 @@ from rabbitmq_ec2.settings import teams
 from rabbitmq_ec2.settings.environment import Environment
 
 _POLICY_TARGETS = {"quorum": "quorum_queues", "classic": "classic_queues", "stream": "streams"}
-_OWN_QUEUES = len([*limits.HOLDING_QUEUES, limits.DISCARD])
+OWN_QUEUES = len([*limits.HOLDING_QUEUES, limits.DISCARD])
 
 
 def declarations(environment: Environment) -> Declarations:
@@ -31,7 +31,7 @@ def _virtual_host(vhost: teams.VirtualHost, caps: Queues, defaults: teams.Virtua
     vhost = vhost.model_copy(update={key: value for key, value in defaults if getattr(vhost, key) is None})
     maximums = {
         "max-connections": vhost.max_connections,
-        "max-queues": None if vhost.max_queues is None else vhost.max_queues + _OWN_QUEUES,
+        "max-queues": None if vhost.max_queues is None else vhost.max_queues + OWN_QUEUES,
     }
     return VirtualHost(
         owner=vhost.owner,
@@ -45,6 +45,8 @@ def _virtual_host(vhost: teams.VirtualHost, caps: Queues, defaults: teams.Virtua
         bindings=[one.model_dump(exclude={"vhost"}) for one in vhost.definitions.bindings],
         monitored_queues=sorted(vhost.monitoring.queues),
         max_bytes=vhost.max_bytes,
+        max_channels=vhost.max_channels,
+        max_consumers=vhost.max_consumers,
     )
 
 

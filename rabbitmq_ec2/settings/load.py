@@ -13,6 +13,7 @@ from rabbitmq_ec2.settings.rules.production import PRODUCTION_RULES
 from rabbitmq_ec2.settings.rules.protocols import PROTOCOL_RULES, PROTOCOL_WARNINGS
 from rabbitmq_ec2.settings.rules.queue_monitoring import QUEUE_MONITORING_RULES
 from rabbitmq_ec2.settings.rules.storage import STORAGE_RULES
+from rabbitmq_ec2.settings.rules.team_totals import TEAM_WARNINGS
 from rabbitmq_ec2.settings.rules.teams import TEAM_RULES
 from rabbitmq_ec2.settings.rules.versions import VERSION_RULES, erlang_on_graviton_is_checked_by_hand
 from rabbitmq_ec2.settings.yaml_document import Document
@@ -45,6 +46,6 @@ def warnings(environment: Environment) -> dict[str, str]:
     """Risky settings, by field. They are not errors because released environment files contain them."""
     return {
         field_name(violation.path): f"{violation.reason}. {violation.remedy}"
-        for rule in (amqp_is_encrypted, erlang_on_graviton_is_checked_by_hand, *PROTOCOL_WARNINGS)
+        for rule in (amqp_is_encrypted, erlang_on_graviton_is_checked_by_hand, *PROTOCOL_WARNINGS, *TEAM_WARNINGS)
         for violation in rule(environment)
     }

@@ -105,6 +105,9 @@ class QueueOverrides(Section):
     max_length_bytes: int | None = Field(
         default=None, ge=1024**2, le=1024**4, description="See queues.max_length_bytes."
     )
+    max_stream_bytes: int | None = Field(
+        default=None, ge=1024**2, le=1024**4, description="See queues.max_stream_bytes."
+    )
     max_delayed_messages: int | None = Field(
         default=None, ge=1_000, le=200_000_000, description="See queues.max_delayed_messages."
     )
@@ -116,6 +119,20 @@ class VirtualHostLimits(Section):
 
     max_connections: int | None = Field(
         default=None, ge=0, le=1_000_000, description="0 to 1,000,000 connections, to contain a leak. Open ones stay."
+    )
+    max_channels: int | None = Field(
+        default=None,
+        ge=1,
+        le=1_000_000,
+        description="1 to 1,000,000 channels and AMQP 1.0 sessions on each node, to contain a leak. Above it, the "
+        "connection that holds the most is closed. Enforced from RabbitMQ 4.3.",
+    )
+    max_consumers: int | None = Field(
+        default=None,
+        ge=1,
+        le=1_000_000,
+        description="1 to 1,000,000 consumers of any protocol on each node, to contain a leak. Above it, the "
+        "connection that holds the most is closed. Enforced from RabbitMQ 4.3.",
     )
     max_queues: int | None = Field(
         default=None,

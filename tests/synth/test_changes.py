@@ -45,12 +45,14 @@ SETTINGS: dict[str, dict[str, Any]] = {
             "private_zone": {"zone_name": "internal.example.com"},
             "protocols": {"stream": True, "mqtt": True, "stomp": True},
         },
-        "queues": {"max_length": 5000, "max_length_bytes": 1024**2, "delivery_limit": 5, "max_delayed_messages": 5000},
-        "virtual_host_limits": {"max_queues": 50, "max_connections": 60, "max_bytes": 1024**3},
+        "queues": {"max_length": 5000, "max_length_bytes": 1024**2, "delivery_limit": 5, "max_delayed_messages": 5000}
+        | {"max_stream_bytes": 1024**2},
+        "virtual_host_limits": {"max_queues": 50, "max_connections": 60, "max_bytes": 1024**3}
+        | {"max_channels": 70, "max_consumers": 80},
         "alarms": {"recipients": ["on-call@example.com"], "max_queues": 1000},
         "broker": {
             "plugins": ["rabbitmq_shovel"],
-            "plugin_parts": {"compatibility": False, "backup": False, "failover": False},
+            "plugin_parts": {"compatibility": False, "backup": False, "failover": False, "safeguards": False},
             "config": {"heartbeat": 30},
             "files": {"ssl_options.cacertfile": "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----"},
             "secret_arns": {"management.oauth_client_secret": "arn:aws:secretsmanager:eu-west-1:123456789012:secret:a"},

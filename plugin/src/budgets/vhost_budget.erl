@@ -9,7 +9,7 @@
 -behaviour(rabbit_msg_interceptor).
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("amqp10_common/include/amqp10_framing.hrl").
--export([register/0, unregister/0, intercept/4, is_over/1, verdict/2]).
+-export([register/0, unregister/0, intercept/4, is_over/1, verdict/2, limits/1]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 -rabbit_boot_step({?MODULE, [{description, "byte budgets of virtual hosts"},
@@ -92,19 +92,20 @@ handle_info(sum, Reports0) ->
     Since = erlang:monotonic_time(millisecond) - ?RECENT,
     Reports = maps:filter(fun(_, {At, _}) -> At > Since end, Reports0),
     %% It is normal for this to fail while the metadata store has no leader. The last verdicts then stay.
-    try sum(budgets(), Reports)
+    try sum(limits(<<"max-bytes">>), Reports)
     catch Class:Reason -> logger:warning("Could not check the budgets: ~0p", [{Class, Reason}])
     end,
+    vhost_client_limits:start(),
     erlang:send_after(?EVERY, self(), sum),
     {noreply, Reports};
 handle_info(_, Reports) -> {noreply, Reports}.
 
-%% The budget of each virtual host, from the tag that rabbitmq_ec2/node/reconcile/limits.py sets.
-budgets() ->
-    #{vhost:get_name(VHost) => Bytes
+%% By virtual host, the number in its tag `Name=N`, which rabbitmq_ec2/node/reconcile/limits.py sets.
+limits(Name) ->
+    #{vhost:get_name(VHost) => Limit
       || VHost <- rabbit_vhost:all(), Tag <- vhost:get_tags(VHost),
-         <<"max-bytes=", Digits/binary>> <- [rabbit_data_coercion:to_binary(Tag)],
-         {Bytes, <<>>} <- [string:to_integer(Digits)], is_integer(Bytes)}.
+         [Key, Digits] <- [binary:split(rabbit_data_coercion:to_binary(Tag), <<"=">>)], Key =:= Name,
+         {Limit, <<>>} <- [string:to_integer(Digits)], is_integer(Limit)}.
 
 sum(Budgets, _) when map_size(Budgets) =:= 0 -> store([]);
 sum(Budgets, Reports) ->

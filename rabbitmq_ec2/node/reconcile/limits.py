@@ -14,7 +14,7 @@ from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.declarations import VirtualHost
 from rabbitmq_ec2.cluster.errors import Rejected
 from rabbitmq_ec2.cluster.journal import log
-from rabbitmq_ec2.cluster.limits import BUDGET_TAG, CLASSIC_QUEUES, Policies, Policy, operator_policies, shields
+from rabbitmq_ec2.cluster.limits import CLASSIC_QUEUES, LIMIT_TAGS, Policies, Policy, operator_policies, shields
 from rabbitmq_ec2.node.reconcile.dead_letters import DeadLetters
 from rabbitmq_ec2.node.reconcile.policies import list_policies, missing_policies, set_policy
 from rabbitmq_ec2.node.reconcile.run import Run
@@ -51,7 +51,7 @@ class ReconcileLimits:
                     _apply_limits(broker, vhost, caps, limits)
             if declared:
                 with run.attempt(vhost=vhost):
-                    _apply_budget(broker, vhost, declared, tags[vhost])
+                    _apply_tags(broker, vhost, declared, tags[vhost])
             if vhost not in no_ordinary and vhost not in leaving:
                 with run.attempt(vhost=vhost):
                     self._dead_letters.ensure(run, vhost, ordinary, keep=not declared or declared.dead_lettering)
@@ -94,13 +94,13 @@ def _apply_limits(broker: Broker, vhost: str, wanted: Mapping[str, Policy], foun
         set_policy(broker, "operator-policies", vhost, name, policy)
 
 
-def _apply_budget(broker: Broker, vhost: str, declared: VirtualHost, tags: list[str]) -> None:
-    wanted = [tag for tag in tags if not tag.startswith(BUDGET_TAG)]
-    wanted += [f"{BUDGET_TAG}{declared.max_bytes}"] if declared.max_bytes else []
+def _apply_tags(broker: Broker, vhost: str, declared: VirtualHost, tags: list[str]) -> None:
+    own = [f"{prefix}{limit}" for name, prefix in LIMIT_TAGS.items() if (limit := getattr(declared, name))]
+    wanted = [tag for tag in tags if not tag.startswith(tuple(LIMIT_TAGS.values()))] + own
     if set(wanted) != set(tags):
         body = {"description": declared.owner, "default_queue_type": declared.default_queue_type}
         broker.change("PUT", f"vhosts/{quoted(vhost)}", {**body, "tags": ",".join(wanted)})
-        log.info("virtual host %s: set max_bytes to %s", vhost, declared.max_bytes)
+        log.info("virtual host %s: set its limits to %s", vhost, ", ".join(own) or "none")
 
 
 def _require_room(broker: Broker, vhost: str, cap: Mapping[str, Any]) -> None:

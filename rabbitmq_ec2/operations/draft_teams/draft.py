@@ -71,10 +71,10 @@ class Draft:
             elif kind != "quorum" and not self._is_ours:
                 self.notes[TO_QUORUM].append(f"default queue type of {vhost.name}")
             if self._is_ours and isinstance(tags := found.get("tags"), list):
-                budgets = [tag for tag in tags if re.fullmatch(f"{limits.BUDGET_TAG}[0-9]{{1,20}}", str(tag))]
-                found["tags"] = [tag for tag in tags if tag not in budgets]
-                if budgets:
-                    drafted["max_bytes"] = int(budgets[0].removeprefix(limits.BUDGET_TAG))
+                for setting, prefix in limits.LIMIT_TAGS.items():
+                    if own := [tag for tag in tags if re.fullmatch(f"{prefix}[0-9]{{1,20}}", str(tag))]:
+                        drafted[setting] = int(own[0].removeprefix(prefix))
+                        found["tags"] = [tag for tag in found["tags"] if tag not in own]
             for key in ("tags", "protected_from_deletion"):
                 if found.get(key):
                     self.notes["Left out: there is no such setting"].append(f"{key} of {vhost.name}")

@@ -9,10 +9,10 @@ from rabbitmq_ec2.settings.environment import Environment, Queues
 from rabbitmq_ec2.settings.fields import Section
 from rabbitmq_ec2.settings.findings import Path
 from rabbitmq_ec2.settings.rules.teams import TEAM_RULES
-from rabbitmq_ec2.settings.teams import Name, User, UserName, VirtualHost
+from rabbitmq_ec2.settings.teams import Name, User, UserName, VirtualHost, VirtualHostLimits
 from rabbitmq_ec2.settings.versions import Versions
 
-_DEPTHS = {"definitions": 5, "policies": 4, "tags": 4, "max_connections": 3, "max_queues": 3, "max_bytes": 3}
+_DEPTHS = {"definitions": 5, "policies": 4, "tags": 4} | dict.fromkeys(VirtualHostLimits.model_fields, 3)
 """How much of a path names the entry to drop. Never a user's permissions alone: the default is full access."""
 
 

@@ -9,6 +9,7 @@ from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.loadtest.plan import Plan
 from rabbitmq_ec2.settings.environment import Environment
+from rabbitmq_ec2.settings.live_settings import declarations
 
 
 @dataclass(frozen=True)
@@ -25,7 +26,7 @@ def require_room(environment: Environment, plan: Plan) -> None:
     caps = environment.queues
     if plan.is_stream:
         each = -(-plan.messages // plan.connections) * -(-plan.connections // plan.queues)
-        most = caps.max_length_bytes // plan.stored_size
+        most = declarations(environment).queues.stream_bytes // plan.stored_size
     else:
         each = -(-plan.messages // plan.queues) * plan.fan_out
         most = min(caps.max_length, caps.max_length_bytes // plan.size)

@@ -19,6 +19,7 @@ from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.loadtest.broker import PREFIX, REMOVE_LIMIT
 from rabbitmq_ec2.operations.loadtest.clients import Target
 from rabbitmq_ec2.operations.loadtest.plan import Plan
+from rabbitmq_ec2.settings.live_settings import declarations
 
 PLAIN, TLS = STREAM.plain.parameter, STREAM.tls.parameter
 
@@ -60,7 +61,7 @@ def stream_target(deployment: Deployment, plan: Plan, say: Callable[[str], None]
     """As `broker.target`."""
     where = address(deployment, plan)
     _remove_abandoned(deployment, say)
-    with streams_at(where, plan, deployment.environment.queues.max_length_bytes, say) as made:
+    with streams_at(where, plan, declarations(deployment.environment).queues.stream_bytes, say) as made:
         yield made
 
 

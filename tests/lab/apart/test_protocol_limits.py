@@ -1,7 +1,8 @@
 """Team isolation and limits over MQTT, STOMP and the stream protocol (docs/protocols.md), on a real broker."""
 
 import itertools
-from contextlib import contextmanager
+import struct
+from contextlib import ExitStack, contextmanager
 from unittest import mock
 
 import pytest
@@ -15,7 +16,7 @@ from rabbitmq_ec2.node.tasks.suspend_clients import CLOSE, OPEN
 from rabbitmq_ec2.operations.verify.sandbox import CheckError
 from tests.lab.apart import brokers as plain
 from tests.lab.apart.test_queue_semantics import declare, depth, eventually
-from tests.lab.apart.test_team_limits import MIB, deploy, fill, kept
+from tests.lab.apart.test_team_limits import MIB, STREAM, closing_reason, deploy, enforce, fill, ignore, kept
 from tests.lab.apart.wire_clients import CLOSED, SILENT, Mqtt, Stomp, Stream, string
 from tests.lab.deployed import PROJECT
 
@@ -33,6 +34,21 @@ NO_STREAM, ACCESS_REFUSED, PRECONDITION_FAILED = 0x02, 0x10, 0x11  # stream prot
 SEGMENT_SIZE = """
     {ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"capped">>, queue, <<"events">>)),
     maps:get(max_segment_size_bytes, amqqueue:get_type_state(Q), 0).
+"""
+
+LEAK_AMQP10 = """
+    {ok, Connection} = amqp10_client:open_connection(#{address => "127.0.0.1", port => PORT, container_id => <<"test">>,
+        hostname => <<"vhost:TEAM">>, sasl => {plain, <<"TEAM">>, <<"TEAM">>}}),
+    Open = fun() ->
+        {ok, Session} = amqp10_client:begin_session_sync(Connection),
+        {ok, Link} = amqp10_client:attach_receiver_link(Session, <<"receiver">>, <<"/queues/q">>, settled),
+        receive {amqp10_event, {link, Link, attached}} -> ok after 5000 -> none end end,
+    Closed = fun(Wait) -> receive {amqp10_event, {connection, _, {closed, Why}}} -> Why after Wait -> open end end,
+    [ok, ok] = [Open(), Open()],
+    vhost_client_limits:enforce(),
+    open = Closed(500),
+    catch Open(),
+    lists:flatten(io_lib:format("~0p", [Closed(30000)])).
 """
 
 
@@ -213,6 +229,16 @@ def test_a_stream_keeps_no_more_than_the_cap_whatever_it_asks_for(broker, capped
         eventually(lambda: MIB / 2 <= kept(channel, "events") <= 1.5 * MIB + 100_000)
 
 
+def test_streams_have_a_lower_cap_than_queues(broker):
+    name = team(broker, "retention", queues={"max_stream_bytes": MIB})
+    with broker.channel(vhost=name, user=name) as channel:
+        for queue, arguments in (("stream", STREAM), ("quorum", {})):
+            declare(channel, queue, arguments)
+            fill(channel, queue, 30)
+        assert depth(channel, "quorum") == 30
+        assert MIB / 2 <= kept(channel, "stream") <= 1.5 * MIB + 100_000
+
+
 def test_the_queue_limit_holds(broker):
     name = team(broker, "few", max_queues=1)
     with stream(name) as client:
@@ -230,6 +256,74 @@ def test_each_protocol_counts_toward_the_connection_limit_and_obeys_it(broker, c
     with connect(name):
         eventually(lambda: broker.api("GET", f"vhosts/{name}/connections"))
         assert accepted(name, name) == set()
+
+
+def test_only_the_connection_that_leaks_channels_is_closed(broker, shop):
+    name = team(broker, "channels", max_channels=6)
+    with ExitStack() as stack:
+        neighbor, modest, leaking = (stack.enter_context(broker.channel(vhost=v, user=v)) for v in (shop, name, name))
+        for _ in range(10):
+            neighbor.connection.channel()
+            modest.connection.channel().close()
+        for _ in range(4):
+            leaking.connection.channel()
+        enforce(broker, leaking)
+        reason = closing_reason(leaking, leaking.connection.channel)
+        assert "over max_channels (6 on one node), and this connection holds 6 of them" in reason
+        enforce(broker, modest, neighbor)
+
+
+@pytest.mark.parametrize("kind", ["quorum", *(pytest.param(k, marks=pytest.mark.drill) for k in ("classic", "stream"))])
+def test_only_consumers_that_still_exist_count_toward_the_limit(broker, kind):
+    name = team(broker, f"consumers-{kind}", max_consumers=3)
+    with broker.channel(vhost=name, user=name) as channel, broker.channel(vhost=name, user=name) as modest:
+        channel.basic_qos(prefetch_count=1)
+        modest.basic_qos(prefetch_count=1)
+        for queue in ("gone", "q", "q", "q"):
+            declare(channel, queue, {"x-queue-type": kind})
+            channel.basic_consume(queue, ignore)
+            channel.queue_delete(queue)
+        declare(channel, "q", {"x-queue-type": kind})
+        for _ in range(4):
+            channel.basic_cancel(channel.basic_consume("q", ignore))
+            with channel.connection.channel() as brief:
+                brief.basic_qos(prefetch_count=1)
+                brief.basic_consume("q", ignore)
+        for one in (modest, channel, channel):
+            one.basic_consume("q", ignore)
+        enforce(broker, channel)
+        assert "over max_consumers (3 on" in closing_reason(channel, lambda: channel.basic_consume("q", ignore))
+        enforce(broker, modest)
+
+
+@pytest.mark.parametrize("limit", ["max_channels", "max_consumers"])
+def test_amqp_1_0_sessions_and_receivers_are_limited(broker, limit):
+    name = team(broker, limit, definitions={"queues": [{"name": "q"}]}, **{limit: 2})
+    broker.load("amqp10_client")
+    script = LEAK_AMQP10.replace("PORT", str(broker.port(plain.AMQP))).replace("TEAM", name)
+    assert f"over {limit} (2 on one node)" in broker.evaluate(script)
+
+
+@pytest.mark.expects_crash("rabbit_stomp_reader")  # whenever the broker closes a STOMP connection
+def test_stomp_and_stream_subscriptions_are_limited(broker):
+    name = team(broker, "subscriptions", max_consumers=2, definitions={"queues": [{"name": "s", "arguments": STREAM}]})
+    with stomp(name) as client:
+        answers = [client.ask("SUBSCRIBE", {"destination": "/queue/q", "id": n, "receipt": "1"}) for n in range(3)]
+        assert "over max_consumers" in answers[-1] + client.answer()
+        assert client.answer() == CLOSED
+    with stream(name) as client:
+        for number in range(3):
+            assert client.request(0x07, bytes([number]) + string("s") + struct.pack(">HHI", 1, 1, 0)) == 1
+        eventually(lambda: client.answer(1) == CLOSED)
+
+
+def test_mqtt_subscribers_are_limited(broker):
+    name = team(broker, "subscribers", max_consumers=1)
+    with mqtt(name, "a", clean=False) as first, mqtt(name, "b", clean=False) as second:
+        assert first.subscribe("topic") == second.subscribe("topic") == 1
+        eventually(lambda: CLOSED in (first.answer(0.5), second.answer(0.5)))
+        enforce(broker)
+        assert {first.answer(0.5), second.answer(0.5)} == {CLOSED, SILENT}
 
 
 def test_a_team_over_its_budget_is_refused_but_its_streams_are_not(broker):

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pika
 import pytest
-from pika.exceptions import ChannelClosedByBroker
+from pika.exceptions import ChannelClosedByBroker, ConnectionClosedByBroker
 
 from messaging.pika_publisher import PikaPublisher
 from messaging.publishing import Fate, Outgoing
@@ -93,6 +93,45 @@ def is_refused(brokers, vhost, key, exchange="", number=1, **properties):
         assert f"is over its budget of {MIB} bytes" in error.reply_text  # noqa: PT017
         return True
     return False
+
+
+def ignore(*_):
+    pass
+
+
+def enforce(brokers, *surviving):
+    """Check the limits on channels and consumers now. The plugin does this every 2 s."""
+    brokers.evaluate("vhost_client_limits:enforce(), timer:sleep(300).")
+    for channel in surviving:
+        channel.basic_qos(prefetch_count=1)
+
+
+def closing_reason(channel, act):
+    try:
+        act()
+        channel.connection.sleep(30)
+    except ConnectionClosedByBroker as error:
+        return error.reply_text
+    return "still open"
+
+
+# -- Consumers --
+
+
+def test_a_classic_queues_consumers_are_limited_from_another_node_until_the_limit_is_removed(brokers):
+    def consume(channel):
+        for _ in range(3):
+            channel.basic_consume("q", ignore)
+
+    deploy(brokers, "remote", max_consumers=2)
+    with brokers.channel(1, vhost="remote") as channel:
+        declare(channel, "q", {"x-queue-type": "classic", "x-queue-leader-locator": "client-local"})
+    with brokers.channel(2, vhost="remote") as channel:
+        assert "over max_consumers" in closing_reason(channel, lambda: consume(channel))
+    deploy(brokers, "remote")
+    with brokers.channel(2, vhost="remote") as channel:
+        consume(channel)
+        enforce(brokers, channel)
 
 
 # -- Streams --

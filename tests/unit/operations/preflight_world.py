@@ -36,6 +36,7 @@ class World:
                 "delayed_plugin": {"version": "4.2.0", "source": "distribution"},
                 "consul": {"version": "1.22.7", "source": "distribution"},
             },
+            "virtual_host_limits.max_bytes": None,  # needs RabbitMQ 4.3
             "access.amqp.certificate_arn": self.certificate("amqp.rabbitmq-production.internal.example.com"),
             "access.management.certificate_arn": self.certificate("*.rabbitmq-production.internal.example.com"),
         }

@@ -135,7 +135,7 @@ def test_a_bad_export_prints_no_draft(tmp_path, content, message):
 
 def test_it_keeps_a_budget_and_names_bindings_whose_types_the_export_lost(tmp_path):
     export = our_cluster("shop")
-    export["vhosts"][0]["metadata"] = {"tags": ["max-bytes=2097152"]}
+    export["vhosts"][0]["metadata"] = {"tags": ["max-bytes=2097152", "max-channels=7", "max-consumers=8"]}
     export["queues"] = [{"vhost": "shop", "name": "work", "type": "quorum"}]
     ends = {"vhost": "shop", "source": "amq.headers", "destination": "work", "destination_type": "queue"}
     values = ("text", 1.15, "undefined", "Not UTF-8, base64 is: 6Q==")
@@ -143,5 +143,5 @@ def test_it_keeps_a_budget_and_names_bindings_whose_types_the_export_lost(tmp_pa
     (file := tmp_path / "export.json").write_text(json.dumps(export))
     draft = run(file, "--topology").stdout
     assert [one["arguments"] for one in checked(tmp_path, draft).virtual_hosts["shop"].bindings] == [{"k": "text"}]
-    assert "max_bytes: 2097152" in draft
+    assert all(line in draft for line in ("max_bytes: 2097152", "max_channels: 7", "max_consumers: 8"))
     assert draft.count("binding amq.headers -> work in shop: argument k") == 3

@@ -2,6 +2,7 @@
 
 import pytest
 
+from rabbitmq_ec2.settings.live_settings import declarations
 from rabbitmq_ec2.settings.load import load_environment, warnings
 from rabbitmq_ec2.stacks.environment import Environment
 from tests.unit.settings.environment_files import findings
@@ -18,6 +19,18 @@ def test_a_released_file_loads(release, name):
     environment = load_environment(name, release / "environments")
     assert environment.node_names["eu-west-1a"] == f"rabbitmq-{name}-eu-west-1a"
     assert set(warnings(environment)) == WARNINGS.get((release.name, name), set())
+
+
+def test_a_released_file_gets_no_new_limit(checkouts):
+    directory = checkouts["b0769b4"] / "environments"
+    caps = declarations(load_environment("production", directory)).queues
+    assert caps.stream_bytes == caps.max_length_bytes
+    shop = declarations(load_environment("local", directory)).virtual_hosts["shop"]
+    assert (shop.max_channels, shop.max_consumers) == (None, None)
+    # As that release printed it. Another text would count as a change of every team's limits.
+    assert repr(shop.caps) == (
+        "Queues(max_length=1000000, max_length_bytes=1073741824, delivery_limit=20, max_delayed_messages=1050000)"
+    )
 
 
 def test_an_omitted_ami_is_resolved_at_launch_for_the_architecture(checkouts):

@@ -27,6 +27,7 @@ def _archived() -> Changes:
     return {
         "versions.rabbitmq.version": versions["rabbitmq"]["version"],
         "versions.delayed_plugin": versions["delayed_plugin"],
+        "virtual_host_limits.max_bytes": None,
     }
 
 

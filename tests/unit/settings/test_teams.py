@@ -59,8 +59,17 @@ def test_limits_for_all_teams_apply_where_a_team_sets_none(declare):
 
 @pytest.mark.parametrize("name", ["local", "development", "staging", "production"])
 def test_shipped_environments_limit_every_team(name):
-    limits = load_environment(name, ENVIRONMENTS).virtual_host_limits
+    environment = load_environment(name, ENVIRONMENTS)
+    limits = environment.virtual_host_limits
     assert (limits.max_queues, limits.max_connections) == (200, 500)
+    assert (limits.max_channels, limits.max_consumers) == (4000, 2000)
+    assert declarations(environment).queues.stream_bytes == 1024**3
+
+
+def test_a_stream_gets_the_lower_of_its_two_caps(declare):
+    for queues, mib in (("max_stream_bytes: 2MiB", 2), ("max_stream_bytes: 9MiB, max_length_bytes: 3MiB", 3)):
+        stored = Declarations.parse(declare(team(f"queues: {{{queues}}}")).packed())
+        assert (stored.caps("shop").stream_bytes, stored.caps("other").stream_bytes) == (mib * 1024**2, 1024**3)
 
 
 @pytest.mark.parametrize(
