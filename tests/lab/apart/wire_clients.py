@@ -11,7 +11,16 @@ CLOSED, SILENT = "closed", "silent"
 
 
 def string(text):
-    return struct.pack(">H", len(text.encode())) + text.encode()
+    data = text.encode() if isinstance(text, str) else text
+    return struct.pack(">H", len(data)) + data
+
+
+def variable(size):
+    """MQTT's variable byte integer."""
+    length = b""
+    while size >= 128:
+        length, size = length + bytes([size % 128 + 128]), size // 128
+    return length + bytes([size])
 
 
 class Client:
@@ -75,10 +84,7 @@ class Mqtt(Client):
         return answer if isinstance(answer, str) else (answer[1][2:] or b"\0")[0]
 
     def send(self, kind, body):
-        length, size = b"", len(body)
-        while size >= 128:
-            length, size = length + bytes([size % 128 + 128]), size // 128
-        self.write(bytes([kind]) + length + bytes([size]) + body)
+        self.write(bytes([kind]) + variable(len(body)) + body)
 
     def parse(self):
         kind, size, shift = self.read(1)[0] >> 4, 0, 0

@@ -1,0 +1,87 @@
+"""Invalid input that stock RabbitMQ refuses with an internal error instead of a reason (docs/plugin.md).
+
+Each stores nothing and ends only the sender's own request, session or connection. Nothing else belongs here.
+"""
+
+import re
+from typing import NamedTuple
+
+from tests.lab.apart.values.samples import TEXT
+
+
+class Refusal(NamedTuple):
+    """Regular expressions."""
+
+    case: str
+    error: str
+    """What the sender gets."""
+    crash: str = ""
+    """The crash report, if there is one."""
+
+
+_NO_INTEGER = "|".join(re.escape(name) for name, value in TEXT.items() if value.number is None)
+_INTERNAL = r"Amqp10: .*amqp:internal-error.*"
+
+REFUSALS = (
+    # NaN or infinity among a method's arguments.
+    Refusal(
+        r"amqp091\|(queue|exchange|binding|consumer)\|[^|]+\|(float|double) (nan|-?inf)\|",
+        "Amqp091: the connection is closed",
+        r"initial call: rabbit_reader:.*rabbit_binary_parser:parse_table",
+    ),
+    # A stream offset that is neither a number nor text.
+    Refusal(
+        r"amqp091\|consumer\|x-stream-offset\|(true|false|void|bytes|[\w ]*(array|table)[\w ]*)\|",
+        "Amqp091: 541",
+        r"initial call: rabbit_channel:.*osiris_log,resolve_offset_location",
+    ),
+    # A reserved annotation in the `modified` outcome.
+    Refusal(r"amqp10\|modified\|mine\|", _INTERNAL + "settle_op_from_outcome"),
+    # A user ID that is not binary.
+    Refusal(r"amqp10\|property\|user-id\|(?!binary\|)", _INTERNAL + "case_clause"),
+    # A described type of the application's own.
+    Refusal(r"amqp10\|[^|]+\|[^|]+\|described\|", _INTERNAL + "record_for"),
+    # In a declaration: a type that AMQP 0-9-1 lacks, or an unknown `x-delayed-type`.
+    Refusal(r"amqp10\|(queue|exchange|binding)\|", _INTERNAL + r"function_clause.*\{mc_amqpl,\s*(to_091|unwrap),"),
+    Refusal(r"amqp10\|exchange\|x-delayed-type\|", _INTERNAL + "precondition_failed"),
+    # Text where a number belongs.
+    Refusal(
+        rf"stomp\|\w+\|(priority|timestamp|prefetch-count|x-priority|x-message-ttl|x-expires|x-max-length|x-max-priority"
+        rf"|x-stream-filter-size-bytes)\|({_NO_INTEGER})\|",
+        "Stomp12: .*Processing error",
+    ),
+    Refusal(
+        rf"stream\|queue\|[\w-]+-(bytes|size)\|({_NO_INTEGER})\|",
+        "Streams: the connection is closed",
+        r"initial call: rabbit_stream_reader:.*rabbit_stream_manager:stream_queue_arguments",
+    ),
+    # A maximum age that is not text.
+    Refusal(
+        r"http\|policy\|max-age\|(?!text )",
+        r"Http: PUT policies/\S+ 500",
+        r"initial call: cowboy_stream_h:.*rabbit_amqqueue:check_max_age",
+    ),
+    # Invalid text that is not ASCII: the refusal that quotes it cannot be encoded.
+    Refusal(
+        r"(http|definitions)\|[^|]+\|[^|]+\|text (latin-1|emoji)\|",
+        r"Http: (PUT|POST) \S+ 500",
+        r"initial call: cowboy_stream_h:.*thoas_encode.*:halt_response",
+    ),
+    # A property of more than 255 bytes.
+    Refusal(
+        r"stomp\|header\|[^|]+\|(256|5000) bytes\|",
+        "Stomp12: .*content_properties_shortstr_overflow",
+        r"initial call: rabbit_stomp_reader:.*content_properties_shortstr_overflow",
+    ),
+    # A session that does not outlive its connection cannot subscribe with QoS 1 (docs/protocols.md).
+    Refusal(r"mqtt\|connect\|session-expiry\|uint 0\|", "Mqtt5: reason code 0x80"),
+)
+
+JSON_LISTING = r"initial call: cowboy_stream_h:.*invalid_byte"
+"""The first attempt at a listing that JSON cannot express. Any request that ends in it still fails its case."""
+
+CRASHES = [JSON_LISTING, *(refusal.crash for refusal in REFUSALS if refusal.crash)]
+
+
+def is_refusal(case, error):
+    return any(re.match(one.case, str(case)) and re.match(one.error, str(error), re.DOTALL) for one in REFUSALS)
