@@ -1,4 +1,6 @@
-"""The maintenance lock: one node at a time may leave the cluster on purpose.
+"""The maintenance lock: one serving node at a time may leave the cluster on purpose.
+
+A node that serves nobody is repaired without waiting for it, because the holder keeps it until all nodes run.
 
 The item `lock/maintenance` names a node. It stays with that node, from the departure of the old instance until its
 successor is ready. A deployment or `roll` takes it on an instance's behalf, as a drain request that expires unless it
@@ -104,10 +106,13 @@ class MaintenanceLock:
         condition = "#holder_node = :node AND #holder_instance = :instance"
         return self._take(reason, condition, node=previous.holder_node, instance=previous.holder_instance)
 
-    def release(self) -> bool:
-        """Release the lock if this node holds it, whichever instance took it."""
+    def release(self, reason: str = "") -> bool:
+        """Release the lock if this node holds it, whichever instance took it. With `reason`, only if held for that."""
+        condition, values = "#holder_node = :node", {"node": self._node}
+        if reason:
+            condition, values = f"{condition} AND #reason = :why", {**values, "why": reason}
         try:
-            self._table.delete(LOCK, condition="#holder_node = :node", values={"node": self._node})
+            self._table.delete(LOCK, condition=condition, values=values)
         except ConditionFailed:
             return False
         return True

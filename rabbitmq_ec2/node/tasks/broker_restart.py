@@ -1,9 +1,10 @@
-"""Restarts the broker for agent tasks: one node at a time, and not while the cluster depends on it."""
+"""Restarts the broker for agent tasks: a serving one in its turn and if the cluster can spare it, a dead one at once."""
 
 from __future__ import annotations
 
 from datetime import timedelta
 
+from rabbitmq_ec2.cluster.aws import AwsError
 from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.journal import log
@@ -29,35 +30,49 @@ class BrokerRestart:
         self._host = host
         self._may_hold, self._begun_at = True, host.clock.monotonic()  # a previous agent may have begun one
 
-    def begin(self, why: str, *, serves_nobody: bool) -> bool:
+    def begin(self, why: str, *, serves_nobody: bool, needs_lock: bool = True) -> bool:
         """Restart if no other node holds the lock and the peers are healthy. Returns whether it did.
 
-        A broker that `serves_nobody` is restarted even if the peers are unhealthy, because they have already lost it.
+        A broker that `serves_nobody` waits for neither, because the peers have already lost it. A free lock is taken
+        in any case, so that no other node stops meanwhile.
         """
         host = self._host
         if not serves_nobody and (reason := needed_by_others(host)):
             log.warning("%s; it is not restarted, because %s", why, reason)
             return False
-        lock = host.lock.read()
-        is_ours = lock is not None and lock.holder_node == host.node  # since the departure before this boot
-        if not is_ours and not host.lock.acquire(REASON):
+        if not self._lock() and needs_lock and not serves_nobody:
             return False
         log.warning("%s: restarting it", why)
-        self._may_hold, self._begun_at = True, host.clock.monotonic()
+        self._begun_at = host.clock.monotonic()
         host.services.restart_running(RABBITMQ)
         return True
 
     def settle(self) -> None:
-        """Release the lock once the broker runs, or after LONGEST_SECONDS."""
+        """Release the lock once the broker runs, or after LONGEST_SECONDS. A failure is left to the next call."""
         if not self._may_hold:
             return
-        lock = self._host.lock.read()
-        if lock and (lock.holder_node, lock.reason) == (self._host.node, REASON):
-            late = self._host.clock.monotonic() - self._begun_at > LONGEST_SECONDS
-            if not (late or self._runs()):
-                return
-            self._host.lock.release()
-        self._may_hold = False
+        try:
+            lock = self._host.lock.read()
+            if lock and (lock.holder_node, lock.reason) == (self._host.node, REASON):
+                late = self._host.clock.monotonic() - self._begun_at > LONGEST_SECONDS
+                if not (late or self._runs()):
+                    return
+                self._host.lock.release(REASON)
+        except AwsError as error:
+            log.warning("cannot check the maintenance lock: %s", error)
+        else:
+            self._may_hold = False
+
+    def _lock(self) -> bool:
+        """Take the lock if it is free. Returns whether this node holds it."""
+        host, self._may_hold = self._host, True  # a write that fails may have been stored
+        try:
+            if lock := host.lock.read():
+                return lock.holder_node == host.node  # since the departure before this boot
+            return host.lock.acquire(REASON)
+        except AwsError as error:
+            log.warning("cannot take the maintenance lock: %s", error)
+            return False
 
     def _runs(self) -> bool:
         try:

@@ -26,6 +26,9 @@ class HealPartition:
     def __init__(self, host: Host) -> None:
         self._host, self._alone = host, Steady(host.clock, STEADY_SECONDS, PAUSE_SECONDS)
         self._restart = BrokerRestart(host)
+        # The lock's holder may be waiting for this node. But all three may be alone, and each still has clients, so
+        # each node gives up on the lock after a different time.
+        self._lock_seconds = PAUSE_SECONDS * (1 + host.cluster.node_names.index(host.node))
 
     def __call__(self) -> None:
         if not self._host.cluster.may_have_mnesia:
@@ -34,7 +37,7 @@ class HealPartition:
         split_from = self._split_from()
         if self._alone.note(bool(split_from)):
             why = f"the broker is partitioned from {', '.join(split_from)} and in a minority"
-            if self._restart.begin(why, serves_nobody=False):
+            if self._restart.begin(why, serves_nobody=False, needs_lock=self._alone.lasted < self._lock_seconds):
                 self._alone.acted()
 
     def _split_from(self) -> list[str]:

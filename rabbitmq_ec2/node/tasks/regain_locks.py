@@ -62,5 +62,5 @@ class RegainLocks:
         if not reason and self._restart.begin("EFS has dropped RabbitMQ's file lock", serves_nobody=False):
             self._quorum = Quorum(host)
             return None
-        host.lock.release()
+        host.lock.release(REASON)
         return reason or "a peer has just failed"

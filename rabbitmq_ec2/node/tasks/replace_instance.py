@@ -2,7 +2,8 @@
 
 The Auto Scaling group uses only EC2 health checks, so that a node is not terminated for waiting on its peers. Only a
 new instance fixes a permanently hung mount, so the node marks itself unhealthy. It does so only while the cluster can
-spare it: a storage outage that affects all nodes must terminate none.
+spare it: a storage outage that affects all nodes must terminate none. It does not wait for the maintenance lock,
+because it serves nobody by then, and the holder may be waiting for it.
 """
 
 from __future__ import annotations
@@ -19,20 +20,13 @@ class ReplaceInstance:
     def __call__(self) -> None:
         if not self._host.dead_storage.is_due:
             self._said = ""
-        elif reason := self._needed():
+        elif reason := needed_by_others(self._host):
             self._say(f"not replacing this instance, because {reason}")
         else:
             self._say("the other nodes are healthy: requesting a replacement instance")
             self._host.aws.autoscaling.set_instance_health(
                 InstanceId=self._host.instance_id, HealthStatus="Unhealthy", ShouldRespectGracePeriod=False
             )
-
-    def _needed(self) -> str:
-        """Why the cluster cannot spare this node, or nothing."""
-        lock = self._host.lock.read()
-        if lock:
-            return f"{lock.holder_node} holds the maintenance lock"
-        return needed_by_others(self._host)
 
     def _say(self, what: str) -> None:
         """Log a message unless it repeats the last one."""

@@ -47,7 +47,7 @@ class RestartDeadBroker:
         # While the storage fails, the next start would fail in the same way.
         if self._useless.note(not self._serves() and not self._host.dead_storage.lasted and self._is_active()):
             self._useless.acted()
-            if self._is_dead():
+            if is_dead(self._host):
                 self._restart.begin("the Erlang VM is running, but RabbitMQ has stopped", serves_nobody=True)
 
     def _serves(self) -> bool:
@@ -61,6 +61,8 @@ class RestartDeadBroker:
     def _is_active(self) -> bool:
         return self._host.services.state(RABBITMQ) == "active"
 
-    def _is_dead(self) -> bool:
-        answer = self._host.run(["rabbitmqctl", "eval", QUESTION], limit=ASK_LIMIT_SECONDS)
-        return answer.ok and answer.output.strip() in DEAD
+
+def is_dead(host: Host) -> bool:
+    """Whether RabbitMQ itself says that it has stopped for good inside its running Erlang VM."""
+    answer = host.run(["rabbitmqctl", "eval", QUESTION], limit=ASK_LIMIT_SECONDS)
+    return answer.ok and answer.output.strip() in DEAD

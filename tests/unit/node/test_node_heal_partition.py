@@ -2,6 +2,7 @@
 
 import pytest
 
+from rabbitmq_ec2.cluster.lock import LOCK
 from rabbitmq_ec2.node.tasks.heal_partition import PAUSE_SECONDS, STEADY_SECONDS, HealPartition
 from tests.unit.node.world import NODE, PEERS, World, cluster_of, tell, with_server
 
@@ -77,3 +78,12 @@ def test_a_broker_that_does_not_answer_is_left_alone_and_begins_anew(alone: Alon
 def test_a_server_without_mnesia_is_not_even_asked(world: World) -> None:
     Alone(world, "4.3.6").pass_time(600)
     assert world.loopback.calls == []
+
+
+@pytest.mark.parametrize(("unwell", "restarts"), [("", 1), (PEERS[0], 0)])
+def test_a_lock_whose_holder_waits_for_this_node_delays_it_only_once(alone: Alone, unwell: str, restarts: int) -> None:
+    alone.world.dynamodb.put(LOCK, holder_node=PEERS[0], holder_instance="i-old", acquired_at=alone.world.clock.stamp())
+    held, alone.unwell = alone.world.dynamodb.item(LOCK), unwell
+    assert alone.pass_time(PAUSE_SECONDS) == 0
+    assert alone.pass_time(10) == restarts
+    assert alone.world.dynamodb.item(LOCK) == held

@@ -94,9 +94,9 @@ def test_a_peer_that_is_not_heard_of_may_be_dead(host: Host) -> None:
     assert host.pass_time(DEAD_STORAGE_SECONDS) == []
 
 
-def test_nobody_leaves_while_another_node_is_replaced(host: Host, world: World) -> None:
+def test_another_nodes_lock_neither_delays_the_replacement_nor_is_touched(host: Host, world: World) -> None:
     other = MaintenanceLock(world.dynamodb.table, PEERS[0], "i-other", world.clock)
     assert other.acquire("a roll")
-    assert host.pass_time(2 * DEAD_STORAGE_SECONDS) == []
-    assert other.release()
-    assert len(host.pass_time(10)) >= 1
+    held = other.read()
+    assert len(host.pass_time(DEAD_STORAGE_SECONDS + 40)) >= 1
+    assert other.read() == held

@@ -3,11 +3,12 @@
 import pytest
 
 from rabbitmq_ec2.cluster.commands import Result
-from rabbitmq_ec2.cluster.lock import LOCK
+from rabbitmq_ec2.cluster.lock import LOCK, REQUESTED
 from rabbitmq_ec2.node.machine.services import RABBITMQ
 from rabbitmq_ec2.node.tasks import restart_dead_broker
 from rabbitmq_ec2.node.tasks.broker_restart import LONGEST_SECONDS, REASON
 from rabbitmq_ec2.node.tasks.restart_dead_broker import STEADY_SECONDS, RestartDeadBroker
+from tests.unit.node.fakes import THROTTLED
 from tests.unit.node.world import NODE, PEERS, World
 
 RESTART = ("systemctl", "try-restart", "--no-block", RABBITMQ)
@@ -67,10 +68,36 @@ def test_another_agent_gives_back_the_lock_that_one_before_it_took(dead: DeadBro
     assert dead.world.dynamodb.item(LOCK) == {}
 
 
-def test_while_another_node_is_away_nothing_is_restarted(dead: DeadBroker) -> None:
-    dead.world.dynamodb.put(LOCK, holder_node=PEERS[0], holder_instance="i-peer", acquired_at=dead.world.clock.stamp())
-    assert dead.pass_time(600) == 0
-    assert dead.world.dynamodb.item(LOCK)["holder_node"] == PEERS[0]
+@pytest.mark.parametrize("reason", ["the Auto Scaling group replaces the instance", REASON, REQUESTED])
+def test_another_nodes_lock_neither_delays_the_restart_nor_is_touched(dead: DeadBroker, reason: str) -> None:
+    held = {"holder_node": PEERS[0], "holder_instance": "i-peer", "acquired_at": dead.world.clock.stamp()}
+    dead.world.dynamodb.put(LOCK, **held, reason=reason)
+    before = dead.world.dynamodb.item(LOCK)
+    assert dead.pass_time(STEADY_SECONDS + 10) == 1
+    dead.listens = True
+    dead.world.cluster_runs(NODE, *PEERS)
+    dead.pass_time(LONGEST_SECONDS + 20)
+    assert dead.world.dynamodb.item(LOCK) == before
+
+
+def test_the_restart_does_not_need_the_node_table(dead: DeadBroker) -> None:
+    def fail(_: str) -> None:
+        raise THROTTLED
+
+    dead.world.dynamodb.before = fail
+    assert dead.pass_time(STEADY_SECONDS + 10) == 1
+
+
+def test_a_lock_that_a_departure_takes_over_at_the_last_moment_is_kept(dead: DeadBroker) -> None:
+    def depart(call: str) -> None:
+        if call == "delete_item":
+            dead.world.host().lock.acquire("leaves")
+
+    dead.pass_time(STEADY_SECONDS + 10)
+    dead.listens, dead.world.dynamodb.before = True, depart
+    dead.world.cluster_runs(NODE, *PEERS)
+    dead.pass_time(10)
+    assert dead.world.dynamodb.item(LOCK)["reason"] == "leaves"
 
 
 def test_a_lock_that_is_held_for_this_nodes_boot_is_left_to_it(dead: DeadBroker) -> None:
