@@ -17,6 +17,7 @@ from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.report import Reporter
 from rabbitmq_ec2.node.drain.hand_over import drain, let_go
+from rabbitmq_ec2.node.drain.outage import Outage
 from rabbitmq_ec2.node.drain.quorum import Quorum
 from rabbitmq_ec2.node.drain.successor import Successor
 from rabbitmq_ec2.node.drain.turn import Turn
@@ -43,7 +44,7 @@ class Departure:
 
     def __init__(self, host: Host, *, is_prepared: bool = False) -> None:
         self._host, self._is_prepared = host, is_prepared
-        self._turn, self._successor = Turn(host), Successor(host)
+        self._turn, self._successor, self._outage = Turn(host), Successor(host), Outage(host)
         self._report = Reporter(host.table, f"departure/{host.node}", host.instance_id, host.clock)
 
     def run(self) -> bool:
@@ -102,7 +103,8 @@ class Departure:
         """Whether there is something to drain. A broker whose disk is dead could answer neither a question for the
         quorum nor a drain, and the cluster does without it already.
         """
-        return self._host.services.state(RABBITMQ) == "active" and not self._host.dead_storage.is_due
+        is_out = self._outage.is_confirmed or self._host.dead_storage.is_due
+        return self._host.services.state(RABBITMQ) == "active" and not is_out
 
     def _free_the_lock(self) -> None:
         if self._successor.never_comes() and self._host.lock.release():
@@ -124,7 +126,8 @@ class Departure:
 
     def _wait(self, what: str, probe: Callable[[], str | None], limit: float) -> None:
         def missing() -> str | None:
-            return None if self._successor.never_comes() else probe()
+            reason = None if self._successor.never_comes() else probe()
+            return None if reason and self._outage.check() else reason
 
         try:
             wait_for(self._host.clock, what, missing, limit=limit, interval=2, tick=self._report.waiting)

@@ -1,4 +1,4 @@
-"""Restarts the broker for agent tasks: a serving one in its turn and if the cluster can spare it, a dead one at once."""
+"""Restarts the broker for agent tasks: a serving one in its turn if the cluster can spare it, a dead one at once."""
 
 from __future__ import annotations
 
