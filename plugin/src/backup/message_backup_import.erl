@@ -95,12 +95,16 @@ append_new(QName, #{first := First, messages := Messages, running := IsRunning, 
 admit(Q, #{key := Key, running := IsRunning, via := Via}) ->
     IsRunning orelse Via =/= none orelse lists:member(element(1, latest(Q)), [null, Key])
         orelse throw(restored_from_another_backup),
-    IsRunning andalso rabbit_alarm:get_alarms() =/= [] andalso throw(resource_alarm),
+    %% No restore may use up the space that a node needs to start, and to delete messages.
+    [throw(resource_alarm) || {Alarm, _} <- rabbit_alarm:get_alarms(), IsRunning orelse is_disk_alarm(Alarm)],
     IsRunning andalso amqqueue:get_type(Q) =/= rabbit_stream_queue andalso vhost_budget:is_over(amqqueue:get_vhost(Q))
         andalso throw(over_budget),
     Via =/= none andalso
         lists:member({ok, non_existing}, erpc:multicall(rabbit_nodes:list_running(), code, which, [message_backup_delayed], 5000))
         andalso throw(older_plugin).
+
+is_disk_alarm({resource_limit, disk, _}) -> true;
+is_disk_alarm(_) -> false.
 
 fate(Message, Into, QName, #{waiting_after := WaitingAfter}) ->
     Name = amqqueue:get_name(Into),

@@ -12,7 +12,9 @@ the Erlang term that a quorum queue stores. Integers are big-endian.
 Format 1 has no `table` and no findings, and all its frames are in the one member `messages`.
 
 The S3 key is KIND/CLUSTER_ID.zip, with a version for each backup. Only noncurrent versions expire, and a new cluster
-has a new ID, so a cluster's last backup is never displaced or deleted.
+has a new ID, so a cluster's last backup is never displaced or deleted. A backup that finds a queue unreadable at its
+start, as while a node is down, goes to messages/partial/CLUSTER_ID.zip, so that the last complete one stays current.
+The next complete one supersedes it with an empty object.
 """
 
 from __future__ import annotations
@@ -32,6 +34,8 @@ from rabbitmq_ec2.cluster.backup.findings import Finding
 FORMAT = 2
 DEFINITIONS, MESSAGES = "definitions", "messages"
 """The kinds of backup. A message backup includes the definitions."""
+
+PARTIAL = f"{MESSAGES}/partial"
 
 QUEUE, BATCH, FINDING, ALIVE, END, FAILED = b"Q", b"M", b"F", b"K", b"E", b"X"
 """Frame kinds. Only the broker's response has the last four."""

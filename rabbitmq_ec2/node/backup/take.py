@@ -9,11 +9,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import asdict, replace
 from http.client import HTTPConnection
+from itertools import chain
 from typing import Callable
 
 from rabbitmq_ec2.cluster import loopback
 from rabbitmq_ec2.cluster.backup import archive
-from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES, Frame, Manifest
+from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES, PARTIAL, Frame, Manifest
 from rabbitmq_ec2.cluster.backup.definitions import cluster_id, export, has_topology, identities, is_managed
 from rabbitmq_ec2.cluster.backup.findings import Finding
 from rabbitmq_ec2.cluster.backup.state import RATE_TAG, RESTORED, State, read_state
@@ -49,7 +50,7 @@ def take(host: Host, kind: str, progress: Callable[[int], None] | None = None) -
     """A failure leaves the last good backup in place. With `progress`, even unchanged definitions are saved."""
     last = read_state(host.table, kind)
     try:
-        state = _take(host, kind, "" if progress else last.digest, progress or (lambda _: None))
+        state = _take(host, kind, last, "" if progress else last.digest, progress or (lambda _: None))
     except Exception as error:  # whatever it is, `status` and `backup create` must show it
         log.warning("backup of %s failed: %r", kind, error)
         state = replace(last, error=str(error) or type(error).__name__)
@@ -57,7 +58,7 @@ def take(host: Host, kind: str, progress: Callable[[int], None] | None = None) -
     return state
 
 
-def _take(host: Host, kind: str, saved: str, progress: Callable[[int], None]) -> State:
+def _take(host: Host, kind: str, last: State, saved: str, progress: Callable[[int], None]) -> State:
     broker, started = host.broker("administrator"), host.clock.stamp()
     findings: list[Finding] = []
     cluster, (version, definitions) = cluster_id(broker), export(broker, findings.append)
@@ -78,15 +79,29 @@ def _take(host: Host, kind: str, saved: str, progress: Callable[[int], None]) ->
     has_tenants = len(definitions["vhosts"]) > 1 or not all(map(is_managed, definitions["users"]))
     if not (has_topology(definitions) or findings or (kind == DEFINITIONS and has_tenants)):
         return State(started, empty=True)
-    frames = _messages(host, progress) if kind == MESSAGES else None
+    folder, frames = _with_folder(_messages(host, progress)) if kind == MESSAGES else (kind, None)
+    bucket = host.instance.backup_bucket
     manifest = Manifest(cluster, started, version, restored=restored, findings=findings)
-    with upload(host.aws.s3, host.instance.backup_bucket, f"{kind}/{cluster}.zip", {"started": started}) as file:
+    with upload(host.aws.s3, bucket, f"{folder}/{cluster}.zip", {"started": started}) as file:
         manifest = archive.write(file, manifest, definitions, frames, host.clock.stamp)
+    if folder == MESSAGES and last.missing:  # nodes may not delete
+        host.aws.s3.put_object(Bucket=bucket, Key=f"{PARTIAL}/{cluster}.zip", Body=b"")
     state = _reporting(State(started, messages=sum(manifest.counts.values()), digest=digest()), manifest.findings)
     log.info("backup of %s saved, as of %s", kind, started)
     if state.missing:
         log.warning("backup of %s is incomplete: %s", kind, state.problem)
     return state
+
+
+def _with_folder(frames: Iterator[Frame]) -> tuple[str, Iterator[Frame]]:
+    """Where the backup belongs, and all its frames. The broker reports unreadable queues before it copies any."""
+    first = []
+    for frame in frames:
+        first.append(frame)
+        if frame[0] != archive.FINDING:
+            break
+    is_partial = any(Finding(**json.loads(payload)).is_missing for kind, payload in first if kind == archive.FINDING)
+    return PARTIAL if is_partial else MESSAGES, chain(first, frames)
 
 
 def _reporting(state: State, findings: Sequence[Finding]) -> State:
@@ -110,7 +125,7 @@ def _messages(host: Host, progress: Callable[[int], None]) -> Iterator[Frame]:
                 return
             if kind == archive.FAILED:
                 raise NotYet(payload.decode())
-            if host.leaving.is_set():
+            if host.leaving.is_set() and host.stopping.is_set():  # the wait for its turn can take an hour
                 raise NotYet("gave way because this node is being replaced")
             size += len(payload)
             if host.clock.monotonic() - reported > PROGRESS_SECONDS:

@@ -1,4 +1,4 @@
-"""Decides when this node takes a backup. In a majority, the last running node by name does."""
+"""Decides when this node takes a backup. In a majority, the last running node by name that is able to does."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES
 from rabbitmq_ec2.cluster.backup.state import INTERVAL_TAG, REQUEST, read_state
 from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.health import has_majority
-from rabbitmq_ec2.cluster.node_table import Item
+from rabbitmq_ec2.cluster.node_table import Item, record
+from rabbitmq_ec2.cluster.report import Health
 from rabbitmq_ec2.node.backup.take import setting, take
 from rabbitmq_ec2.node.host import Host
+from rabbitmq_ec2.node.tasks.broker_restart import RECENT
 
 SCHEDULE_SECONDS = 60.0
 
@@ -19,10 +21,19 @@ RETRY_SECONDS = 300.0
 """The pause after a failure, so that a backup that keeps failing near its end does not run continuously."""
 
 
-def _running_if_responsible(host: Host) -> int:
-    """How many nodes run, or 0 if backups are not this node's job."""
-    running = [name for name, runs in host.broker().running_nodes().items() if runs]
-    return len(running) if has_majority(len(running), len(host.cluster.nodes)) and max(running) == host.member else 0
+def _is_responsible(host: Host) -> bool:
+    running = sorted((name for name, runs in host.broker().running_nodes().items() if runs), reverse=True)
+    if not has_majority(len(running), len(host.cluster.nodes)):
+        return False
+    return next((name for name in running if _is_able(host, name)), running[0]) == host.member
+
+
+def _is_able(host: Host, member: str) -> bool:
+    """False if the node's agent has fallen silent, or its storage fails."""
+    if not (item := host.table.get(f"health/{member.removeprefix('rabbit@')}")):
+        return True
+    health = record(Health, item)
+    return not health.write_error and host.clock.now() - parse_stamp(health.updated_at) <= RECENT
 
 
 class BackUpDefinitions:
@@ -32,26 +43,26 @@ class BackUpDefinitions:
         self._host = host
 
     def __call__(self) -> None:
-        if _running_if_responsible(self._host):
+        if _is_responsible(self._host):
             take(self._host, DEFINITIONS)
 
 
 class BackUpMessages:
-    """Answers `backup create`. Scheduled backups wait until all nodes run and none is being replaced."""
+    """Answers `backup create`. The schedule waits neither for a missing node nor for the maintenance lock."""
 
     def __init__(self, host: Host) -> None:
         self._host, self._next_check = host, host.clock.monotonic() + SCHEDULE_SECONDS
 
     def __call__(self) -> None:
         host = self._host
-        if not (running := _running_if_responsible(host)):
+        if not _is_responsible(host):
             return
         request = host.table.get(REQUEST)
         if request and "result" not in request:
             self._answer(request)
-        elif running == len(host.cluster.nodes) and host.clock.monotonic() >= self._next_check:
+        elif host.clock.monotonic() >= self._next_check:
             self._next_check = host.clock.monotonic() + SCHEDULE_SECONDS
-            if self._is_due() and not host.lock.read() and take(host, MESSAGES).error:
+            if self._is_due() and take(host, MESSAGES).error:
                 self._next_check = host.clock.monotonic() + RETRY_SECONDS
 
     def _is_due(self) -> bool:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from botocore.exceptions import ClientError
 
+from rabbitmq_ec2.cluster.backup.archive import PARTIAL
 from rabbitmq_ec2.cluster.backup.state import CLUSTER_TAG
 from rabbitmq_ec2.operations.backup.stored import Backup
 from rabbitmq_ec2.operations.clients.deployment import Deployment
@@ -18,8 +19,9 @@ from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
 if TYPE_CHECKING:
     from mypy_boto3_s3 import S3Client
+    from mypy_boto3_s3.type_defs import ObjectVersionTypeDef
 
-_KEY = re.compile(r"(definitions|messages)/[^/]+\.zip")
+_KEY = re.compile(r"(definitions|messages|messages/partial)/[^/]+\.zip")
 
 
 def find_buckets(deployment: Deployment, warn: Callable[[str], None]) -> list[str]:
@@ -46,6 +48,11 @@ def find_buckets(deployment: Deployment, warn: Callable[[str], None]) -> list[st
     return found
 
 
+def _is_placeholder(version: "ObjectVersionTypeDef") -> bool:
+    """The empty object that lets the last partial backup expire. Any other empty one is a damaged backup."""
+    return version["Key"].startswith(f"{PARTIAL}/") and not version["Size"]
+
+
 class Catalog:
     """The backups in some buckets. Each is opened only when needed."""
 
@@ -55,7 +62,7 @@ class Catalog:
         for bucket in buckets:
             try:
                 for version in s3.get_paginator("list_object_versions").paginate(Bucket=bucket).search("Versions"):
-                    if version and _KEY.fullmatch(version["Key"]):
+                    if version and _KEY.fullmatch(version["Key"]) and not _is_placeholder(version):
                         self._versions[bucket, version["Key"]].append(Backup(s3, bucket, version))
             except s3.exceptions.NoSuchBucket:
                 raise OperationError(

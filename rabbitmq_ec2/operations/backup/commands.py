@@ -14,10 +14,11 @@ from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.operations.backup.catalog import Catalog, find_buckets
 from rabbitmq_ec2.operations.backup.create import create_backup
-from rabbitmq_ec2.operations.backup.plan import Plan, Request, make_plan
+from rabbitmq_ec2.operations.backup.plan import Request, make_plan
 from rabbitmq_ec2.operations.backup.restore import Result, apply, default_mibps, verify
 from rabbitmq_ec2.operations.backup.scope import Scope
 from rabbitmq_ec2.operations.backup.screen import backup_row, plan_document, plan_lines
+from rabbitmq_ec2.operations.backup.space import check_space
 from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.backup.target import Target
 from rabbitmq_ec2.operations.backup.vault import fetch_recovery_point
@@ -26,6 +27,7 @@ from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.environment import find_environment
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.settings.ebs import Ebs
 
 backup_commands = typer.Typer(no_args_is_help=True, help="Take and list backups.")
 
@@ -173,6 +175,8 @@ def restore(
         plan = make_plan(catalog, target, request)
         for line in plan_lines(plan, target):
             say(line)
+        if isinstance(deployment.environment.storage, Ebs):  # EFS has no size
+            check_space(plan, target.broker, say)
         verify(plan, say)
         if yes:
             result = apply(
@@ -188,7 +192,10 @@ def restore(
     outcome = "restore complete" if yes else "dry run: nothing was changed. Add --yes to restore."
     show(document, as_json, lines if yes and incomplete else [*lines, outcome])
     if yes and incomplete:
-        raise OperationError("the restore is incomplete; everything else is restored", _remedy(plan, target, request))
+        raise OperationError(
+            "the restore is incomplete; everything else is restored",
+            "Fix the causes above, then repeat the command: it resumes, and adds nothing twice.",
+        )
 
 
 def _request(scope: Scope, at: datetime | None, attempt: int, *, messages: bool, definitions_only: bool) -> Request:
@@ -203,10 +210,3 @@ def _request(scope: Scope, at: datetime | None, attempt: int, *, messages: bool,
     if attempt > 1 and not messages:
         raise _bad_input("--attempt is about messages", "Add --messages or --queue.")
     return Request(scope, at, messages, definitions_only, attempt)
-
-
-def _remedy(plan: Plan, target: Target, request: Request) -> str:
-    """Once a cluster counts as restored, a plain `restore` no longer selects its predecessor's backup."""
-    if request.messages or request.definitions_only or plan.definitions_from.cluster_id == target.cluster_id:
-        return "Fix the causes above, then repeat the command: it resumes, and adds nothing twice."
-    return f"Fix the causes above, then repeat it with --force --at {timestamp(plan.definitions_from.time)}"

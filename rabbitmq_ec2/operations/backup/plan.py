@@ -9,12 +9,13 @@ from itertools import islice
 from rabbitmq_ec2.cluster.backup.archive import MESSAGES, Queue
 from rabbitmq_ec2.cluster.backup.definitions import Definitions, identities
 from rabbitmq_ec2.cluster.backup.findings import DEFINITION
+from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.releases import series
 from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.backup.replay import Replay, earlier_backup
 from rabbitmq_ec2.operations.backup.scope import Scope, of_vhost, queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
-from rabbitmq_ec2.operations.backup.target import Target, moves_messages
+from rabbitmq_ec2.operations.backup.target import Recovery, Target, moves_messages
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
 NEW_CLUSTER = timedelta(days=7)
@@ -60,8 +61,9 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     is_new = now - seen.pop(target.cluster_id, now) < NEW_CLUSTER and not target.was_restored(scope.vhost)
     # A new cluster's own backups, taken after the loss, must not hide its predecessor's.
     clusters = [*reversed(seen), target.cluster_id] if is_new else [target.cluster_id, *reversed(seen)]
-    source = _choose(catalog, [""] if at else clusters, at, scope)
-    if not at and source.cluster_id in seen:
+    begun = _repeated(target, request)
+    source = _resume(catalog, begun) if begun else _choose(catalog, [""] if at else clusters, at, scope)
+    if not (at or begun) and source.cluster_id in seen:
         _require_one_predecessor(catalog, source, seen[source.cluster_id])
     _require_compatible(source, target, messages=False)
     _require_place(scope, target)
@@ -73,7 +75,8 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     if request.definitions_only:
         plan.left_out.append("messages (--definitions-only)")
     elif request.messages or source.cluster_id != target.cluster_id:
-        _add_messages(plan, catalog, target, request, is_recovery=is_new and source.cluster_id != target.cluster_id)
+        is_recovery = is_new and source.cluster_id != target.cluster_id
+        _add_messages(plan, catalog, target, request, is_recovery=is_recovery, resumes=begun is not None)
     elif _seems_to_want_messages(plan, catalog, target, request):
         plan.incomplete.append("messages (--force does not replay them: add --messages, or else --definitions-only)")
     else:
@@ -82,7 +85,35 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     return plan
 
 
-def _add_messages(plan: Plan, catalog: Catalog, target: Target, request: Request, *, is_recovery: bool) -> None:
+def _repeated(target: Target, request: Request) -> Recovery | None:
+    """The unfinished recovery that this request repeats. Another --at, or a part of it, is a restore of its own."""
+    scope, at = request.scope, timestamp(request.at) if request.at else ""
+    if request.definitions_only or scope.queues or scope.into:
+        return None
+    is_finished_part = scope.vhost is not None and target.was_restored(scope.vhost)
+    for begun in reversed(target.unfinished(scope.vhost)):
+        if at in ("", begun.at) and (begun.vhost == scope.vhost or (begun.vhost is None and not is_finished_part)):
+            return begun
+    return None
+
+
+def _resume(catalog: Catalog, begun: Recovery) -> Backup:
+    """The same backup again. Newer ones, such as the new cluster's own, lack what is still missing."""
+    time = parse_stamp(begun.time)
+    backup = next(catalog.newest_first(time + timedelta(microseconds=999_999), cluster=begun.cluster_id), None)
+    if backup and timestamp(backup.time) == begun.time:
+        return backup
+    raise OperationError(
+        f"the restore of the backup {begun.time} of cluster {begun.cluster_id} is unfinished, "
+        f"and that backup is not in {', '.join(catalog.buckets)}",
+        "Give the same --from or --from-vault as before. To use another backup, give its time as --at.",
+        ExitCode.REFUSED,
+    )
+
+
+def _add_messages(
+    plan: Plan, catalog: Catalog, target: Target, request: Request, *, is_recovery: bool, resumes: bool
+) -> None:
     scope, at = request.scope, request.at
     for backup in _message_backups(catalog, plan.definitions_from):
         if not (request.messages and at and backup.time != at and backup.finished > at):
@@ -97,7 +128,10 @@ def _add_messages(plan: Plan, catalog: Catalog, target: Target, request: Request
         return
     _require_compatible(backup, target, messages=True)
     running = not is_recovery or bool(scope.queues or scope.into) or request.attempt > 1
-    plan.replay = replay = Replay(backup, scope, request.messages or target.force, running, request.attempt)
+    explicit = request.messages or target.force or (resumes and running)
+    plan.replay = replay = Replay(backup, scope, explicit, running, request.attempt)
+    if backup.is_partial:
+        replay.complete = next((one for one in _message_backups(catalog, backup) if not one.is_partial), None)
     replay.plan(target, queues_of(plan.create), at)
     plan.left_out += [f"messages published after {timestamp(backup.time)}", *replay.left_out]
     plan.incomplete += replay.incomplete

@@ -24,6 +24,8 @@ class Replay:
     running: bool
     """The cluster may be serving applications, so caps and pacing apply."""
     attempt: int = 1
+    complete: Backup | None = None
+    """If the backup is partial, the last one before it that is not."""
     jobs: list[tuple[Job, int]] = field(default_factory=list)
     """Each with the number of messages that it has yet to go through."""
     earlier: int = 0
@@ -39,10 +41,15 @@ class Replay:
             if not finding.is_missing:
                 self.left_out.append(str(finding))
             elif finding.kind != DEFINITION and self._is_asked(target, finding.vhost):
-                self.incomplete.append(f"{finding}; {earlier_backup(backup)}")
+                self.incomplete.append(f"{finding}; {self._earlier()}")
         is_pinned = at is not None and timestamp(at) == timestamp(backup.time)
         for job in self._jobs(target.queues | created):
             self._consider(job, target, created, is_pinned=is_pinned)
+
+    def _earlier(self) -> str:
+        if self.complete:
+            return f"to use the last complete backup, give --vhost, --queue and --at {timestamp(self.complete.time)}"
+        return earlier_backup(self.backup)
 
     def _jobs(self, existing: set[Queue]) -> Iterator[Job]:
         scope, attempt = self.scope, f"attempt {self.attempt}" if self.attempt > 1 else ""

@@ -5,7 +5,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from rabbitmq_ec2.operations.backup.plan import Plan, Request
-from rabbitmq_ec2.operations.backup.target import Target, named
+from rabbitmq_ec2.operations.backup.stored import timestamp
+from rabbitmq_ec2.operations.backup.target import Recovery, Target, named
 from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions, restore_messages
 from rabbitmq_ec2.settings.ebs import Ebs
 from rabbitmq_ec2.settings.efs import Efs
@@ -38,6 +39,12 @@ def verify(plan: Plan, say: Say) -> None:
 
 def apply(plan: Plan, target: Target, request: Request, mibps: float, say: Say) -> Result:
     """`mibps` limits the messages' speed into a running cluster, unless it is 0."""
+    source, scope = plan.definitions_from, request.scope
+    is_partial = request.definitions_only or scope.queues or scope.into
+    is_recovery = not is_partial and source.cluster_id != target.cluster_id
+    if is_recovery and plan.replay and (plan.replay.explicit or not plan.replay.running):
+        at = timestamp(request.at) if request.at else ""
+        target.record_start(Recovery(scope.vhost, source.cluster_id, timestamp(source.time), at))
     progress = _progress(say, "definitions restored", sum(map(len, plan.create.values())))
     result = Result(restore_definitions(target.broker, plan.create, progress))
     if (replay := plan.replay) and replay.jobs:
@@ -55,9 +62,8 @@ def apply(plan: Plan, target: Target, request: Request, mibps: float, say: Say) 
                 result.warnings.append(f"a node failed, so up to {outcome.uncertain:,} messages are twice in {queue}")
             if outcome.waiting:
                 say(f"{outcome.waiting:,} delayed messages still wait in the cluster, and were not added: {queue}")
-    is_partial = request.definitions_only or request.scope.queues or request.scope.into
-    if not is_partial and plan.definitions_from.cluster_id != target.cluster_id:
-        target.record_restore(request.scope.vhost)
+    if is_recovery and not (plan.incomplete or result.refused):
+        target.record_restore(scope.vhost)
     return result
 
 

@@ -5,7 +5,7 @@ import json
 import zipfile
 import zlib
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import cached_property
@@ -40,7 +40,8 @@ class Backup:
 
     def __init__(self, s3: "S3Client", bucket: str, version: "ObjectVersionTypeDef") -> None:
         self.bucket, self.size = bucket, version["Size"]
-        self.kind, self.cluster_id = version["Key"].removesuffix(".zip").split("/")
+        self.kind, *_, self.cluster_id = version["Key"].removesuffix(".zip").split("/")
+        self.is_partial = version["Key"].startswith(f"{archive.PARTIAL}/")
         self.location: dict[str, Any] = {"Bucket": bucket, "Key": version["Key"], "VersionId": version["VersionId"]}
         if version["VersionId"] == "null" and version["IsLatest"]:  # a copy in a bucket without versioning
             del self.location["VersionId"]
@@ -80,6 +81,20 @@ class Backup:
     @cached_property
     def _counts(self) -> dict[Queue, int]:
         return self.manifest.counts
+
+    def message_bytes(self, counts: Mapping[Queue, int]) -> int:
+        """The uncompressed size of so many messages of each of these queues, by their average size."""
+        with self._open() as file:
+            sizes = {member.filename: member.file_size for member in file.infolist()}
+            if self.manifest.format == 1:
+                return sizes[archive.MESSAGES] * sum(counts.values()) // max(1, sum(self._counts.values()))
+        folders: Counter[str] = Counter()
+        for name, size in sizes.items():
+            folders[name.rpartition("/")[0]] += size
+        return sum(
+            folders[f"{archive.MESSAGES}/{number}"] * counts.get(queue, 0) // max(1, total)
+            for number, (queue, total) in enumerate(self._counts.items())
+        )
 
     def marks(self, queue: Queue) -> list[str]:
         """See Manifest.marks."""

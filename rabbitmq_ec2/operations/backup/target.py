@@ -2,7 +2,7 @@
 
 import base64
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from functools import cache
 
 import regex  # type: ignore[import-untyped]
@@ -25,6 +25,7 @@ from rabbitmq_ec2.cluster.backup.findings import Finding, printable
 from rabbitmq_ec2.cluster.backup.state import RESTORED
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.cluster.node_table import record
 from rabbitmq_ec2.cluster.rotation import USERS
 from rabbitmq_ec2.operations.backup.scope import queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup
@@ -32,6 +33,9 @@ from rabbitmq_ec2.operations.backup.transfer import QueueState, describe, filled
 
 _DELETING = {"expires", "message-ttl", "max-length", "max-length-bytes", "max-age"}
 """Policy keys that can delete messages as soon as they apply."""
+
+UNFINISHED = "global-parameters/internal_unfinished_restores"
+"""In the management API: a list of Recovery, under `recoveries`. It is not exported."""
 
 MATCH_SECONDS = 1.0
 """For one name. A pattern that needs more is backtracking exponentially."""
@@ -53,6 +57,18 @@ class Difference:
     """Missing, and impossible or unsafe to create."""
 
 
+@dataclass(frozen=True)
+class Recovery:
+    """A restore from another cluster, of one virtual host or of all."""
+
+    vhost: str | None
+    cluster_id: str
+    time: str
+    """Of its backup."""
+    at: str
+    """As the operator gave it, or empty."""
+
+
 class Target:
     """The running cluster, as of this object's creation. `force` allows what is usually a mistake."""
 
@@ -61,6 +77,8 @@ class Target:
         self._restored: Item = (
             broker.get(RESTORED, dict)["value"] if broker.has(RESTORED) else {"all": False, "vhosts": []}
         )
+        begun = broker.get(UNFINISHED, dict)["value"]["recoveries"] if broker.has(UNFINISHED) else []
+        self._unfinished = [record(Recovery, one) for one in begun]
         self.cluster_id = cluster_id(broker)
         self.unreadable: list[Finding] = []
         """Live objects that the broker cannot list."""
@@ -88,10 +106,23 @@ class Target:
         """From another cluster. The record outlives the virtual host. None asks about the whole cluster."""
         return bool(self._restored["all"] or vhost in self._restored["vhosts"])
 
+    def unfinished(self, vhost: str | None) -> list[Recovery]:
+        """The recoveries that concern this virtual host, or any, and have begun but never completed. Oldest first."""
+        return [one for one in self._unfinished if vhost is None or one.vhost in (None, vhost)]
+
+    def record_start(self, recovery: Recovery) -> None:
+        """Until `record_restore`, the cluster's own backups cannot make a repetition look complete."""
+        self._set_unfinished([*(one for one in self._unfinished if one.vhost != recovery.vhost), recovery])
+
+    def _set_unfinished(self, recoveries: list[Recovery]) -> None:
+        self.broker.change("PUT", UNFINISHED, {"value": {"recoveries": list(map(asdict, recoveries))}})
+        self._unfinished = recoveries
+
     def record_restore(self, vhost: str | None) -> None:
         """From now on the cluster's own backups count, and old messages are not delivered again."""
         change = {"all": True} if vhost is None else {"vhosts": sorted({vhost, *self._restored["vhosts"]})}
         self.broker.change("PUT", RESTORED, {"value": self._restored | change})
+        self._set_unfinished([one for one in self._unfinished if vhost not in (None, one.vhost)])
 
     def compare(self, backup: Backup, saved: Definitions) -> Difference:
         """What the cluster lacks of `saved`, a part of the backup's definitions."""

@@ -401,14 +401,15 @@ def test_a_running_queue_is_filled_only_to_its_cap(team, kind, overflow, cap):
     assert [body for _, found in rounds for body in found] == live + bodies
 
 
-def test_a_restore_into_a_running_cluster_stops_at_a_resource_alarm(team):
+@pytest.mark.parametrize("running", [True, False])
+def test_every_restore_stops_at_a_disk_alarm(team, running):
     with team.channel() as channel:
         channel.queue_declare("q", durable=True)
         publish(channel, "q", [b"m"])
     job = Job(team.back_up(), (team.vhost, "q"))
     team.brokers.evaluate("rabbit_alarm:set_alarm({{resource_limit, disk, node()}, []}).")
     try:
-        [outcome] = team.restore(job)
+        [outcome] = team.restore(job, running=running)
     finally:
         team.brokers.evaluate("rabbit_alarm:clear_alarm({resource_limit, disk, node()}).")
     assert (outcome.added, outcome.left, outcome.reason) == (0, 1, "a node has a memory or disk alarm")

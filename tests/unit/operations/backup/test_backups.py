@@ -6,6 +6,7 @@ import json
 import random
 from dataclasses import replace
 from pathlib import Path
+from threading import Event
 from types import SimpleNamespace
 
 import pytest
@@ -45,8 +46,8 @@ class Cluster:
         self.running = dict.fromkeys("abc", True)
         self.host = SimpleNamespace(
             aws=SimpleNamespace(s3=s3), instance=SimpleNamespace(backup_bucket="backups"), clock=self.clock,
-            table=Table(DynamoDB(), "nodes"), broker=lambda *_: self, leaving=SimpleNamespace(is_set=bool), paths=None,
-            member="c", cluster=SimpleNamespace(nodes="abc"), lock=SimpleNamespace(read=lambda: None),
+            table=Table(DynamoDB(), "nodes"), broker=lambda *_: self, leaving=Event(), paths=None,
+            member="c", cluster=SimpleNamespace(nodes="abc"), lock=SimpleNamespace(read=lambda: None), stopping=Event(),
         )  # fmt: skip
         self.start("old", vhosts=[{"name": "/"}, {"name": "shop"}], queues=[queue("orders")])
 
@@ -122,13 +123,59 @@ def test_an_incomplete_copy_leaves_the_last_good_one(cluster, end):
     assert "Uploads" not in cluster.s3.list_multipart_uploads(Bucket="backups")
 
 
-def test_the_schedule_waits_for_its_interval_and_for_all_nodes(cluster):
+@pytest.mark.parametrize("fault", ["none", "node down", "lock held", "waiting to leave"])
+def test_the_schedule_keeps_its_interval_while_a_majority_runs(cluster, fault):
     task, counts = BackUpMessages(cluster.host), []
-    for seconds, cluster.running["a"] in ((60, True), (3000, True), (600, False), (5, True)):
+    cluster.running["a"] = fault != "node down"
+    cluster.host.lock.read = lambda: fault == "lock held"
+    if fault == "waiting to leave":
+        cluster.host.leaving.set()
+    for seconds in (60, 3000, 600, 3600):
         cluster.clock.sleep(seconds)
         task()
         counts.append(len(cluster.backups()))
-    assert counts == [1, 1, 1, 2]
+    assert counts == [1, 1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("down", "last_report", "responsible"),
+    [("", {}, "c"), ("c", {}, "b"), ("ab", {}, ""), ("", {"age": 100}, "b"), ("", {"write_error": "hangs"}, "b")],
+)
+def test_one_node_that_is_able_to_takes_the_backup(cluster, down, last_report, responsible):
+    cluster.running, took = {name: name not in down for name in "abc"}, ""
+    for name in filter(cluster.running.get, "abc"):
+        cluster.host.member = name
+        task, before = BackUpMessages(cluster.host), len(cluster.backups())
+        cluster.clock.sleep(3600)
+        cluster.host.table.put("health/c", {"instance_id": "i-c", "updated_at": cluster.clock.stamp(), **last_report})
+        cluster.clock.sleep(last_report.get("age", 0))
+        task()
+        took += cluster.host.member * (len(cluster.backups()) - before)
+    assert took == responsible
+
+
+def test_a_backup_gives_way_to_a_drain(cluster):
+    cluster.host.leaving.set()
+    cluster.host.stopping.set()
+    assert "gave way" in cluster.back_up(MESSAGES).error
+
+
+def test_a_partial_backup_lets_no_complete_one_expire_and_expires_after_the_next(cluster):
+    def never_expiring():
+        found = cluster.s3.list_objects_v2(Bucket="backups")["Contents"]
+        return [one["Key"] for one in found if one["Size"]]
+
+    complete = cluster.response
+    lost = frame(b"F", json.dumps({"kind": "messages", "vhost": "shop", "name": "classic"}).encode())
+    for cluster.response in (complete, lost + complete, lost + complete):
+        cluster.back_up(MESSAGES)
+    assert never_expiring() == ["messages/old.zip", "messages/partial/old.zip"]
+    assert len(cluster.s3.list_object_versions(Bucket="backups", Prefix="messages/old")["Versions"]) == 1
+    cluster.response = complete
+    cluster.back_up(MESSAGES)
+    assert never_expiring() == ["messages/old.zip"]
+    found = [(one.cluster_id, len(one.manifest.findings), one.count(("shop", "orders"))) for one in cluster.backups()]
+    assert found == [("old", 0, 2), ("old", 1, 2), ("old", 1, 2), ("old", 0, 2)]
 
 
 def test_either_kind_of_backup_can_be_overdue(cluster):

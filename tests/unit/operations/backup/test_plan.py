@@ -12,10 +12,11 @@ from typer.testing import CliRunner
 
 from rabbitmq_ec2.cluster.backup.archive import MESSAGES
 from rabbitmq_ec2.cluster.backup.definitions import DEFINITIONS_API, RESTORE_API
-from rabbitmq_ec2.cluster.errors import Rejected, Unreachable
+from rabbitmq_ec2.cluster.errors import NotYet, Rejected, Unreachable
 from rabbitmq_ec2.operations.backup import commands, plan, target
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
 from rabbitmq_ec2.operations.backup.target import Target
+from rabbitmq_ec2.settings.ebs import Ebs
 from rabbitmq_ec2.settings.load import load_environment
 from tests.releases import PROJECT
 from tests.unit.operations.backup import test_backups
@@ -73,7 +74,7 @@ class Plugin:
                 tally["position"] = 2
                 state["messages"] += 2
         else:
-            self.cluster.api[path] = body
+            self.cluster.api[path] = json.loads(json.dumps(body))
 
 
 @pytest.fixture
@@ -90,6 +91,7 @@ def restore(cluster, broker, monkeypatch):
     monkeypatch.setattr(commands, "Deployment", lambda _: deployment)
     monkeypatch.setattr(commands, "broker_of", lambda _: broker)
     monkeypatch.setattr(plan, "datetime", SimpleNamespace(now=lambda _: cluster.clock.now()))
+    cluster.deployment = deployment
     app = typer.Typer()
     app.command()(commands.restore)
 
@@ -103,7 +105,7 @@ def restore(cluster, broker, monkeypatch):
 def back_up(cluster, *queues, findings=()):
     """With two messages in each queue. Returns the option that selects it."""
     frames = [frame(b"Q", json.dumps(one).encode()) + frame(b"M", b"\0\0\0\2terms") for one in queues or [ORDERS]]
-    frames += [frame(b"F", json.dumps({"reason": "unreadable", **one}).encode()) for one in findings]
+    frames[:0] = [frame(b"F", json.dumps({"reason": "unreadable", **one}).encode()) for one in findings]
     cluster.response = b"".join(frames) + frame(b"E")
     assert not cluster.back_up(MESSAGES).error
     return f"--at={timestamp(cluster.backups()[0].time)}"
@@ -363,6 +365,70 @@ def test_a_new_cluster_is_not_capped_and_one_queue_does_not_make_it_restored(clu
     assert (restore("--yes").code, broker.depths()) == (0, {ORDERS: 2, INVOICES: 2, OTHER: 2})
     assert not any(request["running"] for request in broker.requests)
     assert Target(broker).was_restored(None)
+
+
+@pytest.mark.parametrize("days", [0, 8])
+@pytest.mark.parametrize("arguments", ["", SHOP, "AT"])
+@pytest.mark.parametrize("cause", ["refusal", "outage"])
+def test_an_unfinished_recovery_resumes_when_repeated(cluster, restore, broker, at, cause, arguments, days):
+    def unreachable(method, path, body, timeout=0, change=broker.change):
+        if path.startswith(RESTORE_API):
+            raise NotYet("the cluster does not answer")
+        change(method, path, body)
+
+    later = f"--at={timestamp(cluster.clock.now() + timedelta(hours=1))}"  # also selects the new cluster's backups
+    command = (*arguments.replace("AT", later).split(), "--yes")
+    cluster.start("new", vhosts=cluster.definitions["vhosts"])
+    broker.full, change = {ORDERS}, broker.change
+    broker.change = unreachable if cause == "outage" else change
+    assert restore(*command).code == 4
+    cluster.back_up()
+    cluster.clock.sleep(days * 86400)
+    assert restore(*command).code == 4
+    broker.full, broker.change = set(), change
+    assert (restore(*command).code, broker.depths()[ORDERS], broker.depths()[INVOICES]) == (0, 2, 2)
+    assert restore(SHOP).definitions_from["cluster_id"] == "new"
+
+
+def test_an_unfinished_recovery_fails_if_its_backup_is_not_found(cluster, restore, broker, at):
+    cluster.start("new", vhosts=cluster.definitions["vhosts"])
+    broker.full = {ORDERS}
+    assert restore("--yes").code == 4
+    for backup in cluster.backups():
+        cluster.s3.delete_object(**backup.location)
+    cluster.back_up()
+    done = restore("--yes")
+    assert done.code == 5
+    assert f"{at.removeprefix('--at=')} of cluster old is unfinished" in done.said
+    assert restore(f"--at={timestamp(cluster.clock.now())}", "--yes").code == 0
+
+
+def test_a_recovery_from_a_partial_backup_names_the_last_complete_one(cluster, restore, broker, at):
+    for _ in range(3):
+        back_up(cluster, INVOICES, findings=[{"kind": "messages", "vhost": "shop", "name": "orders"}])
+    cluster.start("new", vhosts=cluster.definitions["vhosts"])
+    for _ in range(2):
+        done = restore("--yes")
+        assert (done.code, broker.depths()) == (4, {INVOICES: 2})
+        assert done.incomplete[0].endswith(at.replace("=", " "))
+        cluster.back_up()
+    assert (restore(*ONE_QUEUE, at, "--yes").code, broker.depths()) == (0, {INVOICES: 2, ORDERS: 2})
+
+
+@pytest.mark.parametrize(("free", "code"), [(10**6, 0), (1000, 5), (-(10**9), 5), (None, 5)])
+def test_a_recovery_changes_nothing_unless_it_fits_above_every_nodes_reserve(cluster, restore, broker, at, free, code):
+    cluster.start("new", vhosts=cluster.definitions["vhosts"])
+    cluster.deployment.environment = SimpleNamespace(storage=Ebs())
+    node = {"name": "rabbit@a", "running": True, "disk_free": 10**11, "disk_free_limit": 5 * 10**9}
+    small = {"disk_free": "unknown" if free is None else 5 * 10**9 + free}
+    cluster.api["nodes"] = [node, node | {"name": "rabbit@b"} | small, {"name": "rabbit@c", "running": False}]
+    assert restore().code == code
+    done = restore("--yes")
+    assert (done.code, bool(cluster.definitions["queues"]), bool(broker.requests)) == (code, not code, not code)
+    assert "Disk space:" in done.said
+    assert not code or "rabbit@b" in done.said
+    assert restore("--definitions-only", "--yes").code == 0
+    assert restore("--messages", *ONE_QUEUE, at, "--yes").code == 0  # the queue's limits and the alarm stop this one
 
 
 def test_a_failed_recovery_does_not_hide_the_cluster_that_was_lost(cluster, restore):
