@@ -80,6 +80,10 @@ BACKUP_OVERDUE = "BackupOverdue"
 """By how much the last good backup exceeds its allowed age."""
 BACKUP_INCOMPLETE = "BackupIncomplete"
 """Definitions and queues that the last backup lacks, wholly or in part."""
+TASK_FAILING_TIME = "AgentTaskFailingTime"
+"""For how long an agent task of this node has been failing. `rabbitmq-ec2 status` names the node and the task."""
+LOCK_TIME = "MaintenanceLockTime"
+"""For how long one node has held the maintenance lock. 0 while it is free."""
 
 OF_CLUSTER = {
     FULLEST_QUEUE: "Percent",
@@ -93,6 +97,8 @@ OF_CLUSTER = {
     UNFINISHED_ROTATIONS: "Count",
     BACKUP_OVERDUE: "Seconds",
     BACKUP_INCOMPLETE: "Count",
+    TASK_FAILING_TIME: "Seconds",
+    LOCK_TIME: "Seconds",
 }
 """The unit of each cluster-wide metric. Every node sends these, without the dimension NODE."""
 

@@ -47,7 +47,13 @@ LEADER_CHANGE_MINUTES = 2
 """Only a queue's leader reports it. A sample during a leader change reads 0, which must not clear an alarm."""
 
 RESTART_MINUTES = 2
-"""After a restart of the broker or the agent, the probe has no result at first, which must not clear its alarm."""
+"""A restart of the broker or the agent leaves a gap in their results, which must not clear an alarm."""
+
+TASK_FAILING_MINUTES = 25
+"""With the pause between attempts and the metric's delay, the notification arrives within 30 minutes."""
+
+LOCK_HOURS = 2
+"""Twice what a deployment allows for the replacement of one node."""
 
 MEMORY_PERCENT = 90
 """Of the high watermark. At 100 % all publishers are blocked."""
@@ -314,6 +320,18 @@ def _self_checks(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAla
             "A node runs but does not serve clients: its probe keeps failing.",
             measures.cluster(names.PROBE_FAILING), ">", 0, minutes=3, no_data=SILENCE_IS_FINE,
             spare_minutes=RESTART_MINUTES,
+        ),
+        alarms.on(
+            "agent-task-failing",
+            f"An agent task has been failing or hanging for more than {TASK_FAILING_MINUTES} minutes.",
+            measures.cluster(names.TASK_FAILING_TIME), ">", 60 * TASK_FAILING_MINUTES,
+            minutes=1, no_data=SILENCE_IS_FINE, spare_minutes=RESTART_MINUTES,
+        ),
+        alarms.on(
+            "maintenance-lock-held",
+            f"A node has held the maintenance lock for {LOCK_HOURS} hours: no other node can be replaced.",
+            measures.cluster(names.LOCK_TIME), ">", 3600 * LOCK_HOURS,
+            minutes=1, no_data=SILENCE_IS_FINE, spare_minutes=RESTART_MINUTES,
         ),
     ]
     for alarm in found:

@@ -47,7 +47,11 @@ def _service(measures: Measures) -> Sequence[cloudwatch.IWidget]:
 
 
 def _self_checks(measures: Measures) -> Sequence[cloudwatch.IWidget]:
-    return (graph("Probe failing (function: rabbitmq-ec2 status)", *measures.each_node(names.PROBE_FAILING)),)
+    return (
+        graph("Probe failing (function: rabbitmq-ec2 status)", *measures.each_node(names.PROBE_FAILING)),
+        graph("Agent task failing, s", measures.cluster(names.TASK_FAILING_TIME).with_(label="longest")),
+        graph("Maintenance lock held, s", measures.cluster(names.LOCK_TIME).with_(label="held")),
+    )
 
 
 def _storage(measures: Measures) -> cloudwatch.IWidget:

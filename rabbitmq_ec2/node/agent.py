@@ -14,6 +14,8 @@ from rabbitmq_ec2.node.credentials.logins import NotStored
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.paths import Paths
 from rabbitmq_ec2.node.storage import volume
+from rabbitmq_ec2.node.task_failures import FAILING_SECONDS as FAILING_SECONDS
+from rabbitmq_ec2.node.task_failures import PATIENT_SECONDS
 from rabbitmq_ec2.node.tasks.accept_secrets import AcceptSecrets
 from rabbitmq_ec2.node.tasks.answer_upgrade_check import AnswerUpgradeCheck
 from rabbitmq_ec2.node.tasks.apply_declarations import ApplyDeclarations
@@ -50,10 +52,10 @@ from rabbitmq_ec2.node.tasks.tag_volume import TagVolume
 REPEATED_ERROR_SECONDS = 60.0
 """The same error of a task is logged at most this often."""
 
-FAILING_SECONDS = 120.0
-"""A task that keeps failing for this long is reported to `status`. It outlasts a broker restart."""
+RETRY_SECONDS = 60.0
+"""The longest pause after a failure, however rarely the task runs otherwise."""
 
-ERROR_LENGTH = 500
+HOUR = 3600.0
 
 
 @dataclass(frozen=True)
@@ -71,6 +73,8 @@ class Task:
     instance, must not."""
     while_stopping: bool = False
     """Whether it goes on once the node drains."""
+    longest_seconds: float = PATIENT_SECONDS
+    """A call that takes longer counts as failing."""
 
 
 TASKS: Sequence[Task] = (
@@ -99,14 +103,14 @@ TASKS: Sequence[Task] = (
     Task("new secrets", 5, AcceptSecrets),
     Task("old secrets", 15, RetireSecrets),
     Task("definitions backup", 60, BackUpDefinitions),
-    Task("message backup", 5, BackUpMessages, while_leaving=False),
+    Task("message backup", 5, BackUpMessages, while_leaving=False, longest_seconds=6 * HOUR),
     Task("services", 10, StartServices, while_leaving=False),
     Task("clients", 1, SuspendClients),
     Task("split", 5, HealPartition, while_leaving=False),
     Task("broker", 10, RestartDeadBroker, while_leaving=False),
     Task("file locks", 15, RegainLocks, while_leaving=False),
     Task("instance", 15, ReplaceInstance, while_leaving=False),
-    Task("lifecycle", 2, LeaveCluster, while_stopping=True),
+    Task("lifecycle", 2, LeaveCluster, while_stopping=True, longest_seconds=3 * HOUR),  # waits for two other nodes
 )
 
 
@@ -128,11 +132,12 @@ def agent(paths: Paths = Paths()) -> int:  # noqa: B008 - immutable
 
 def repeat(host: Host, task: Task) -> None:
     """Do a task for ever, whatever happens to it."""
-    effect, said, said_at = task.effect(host), "", float("-inf")
-    failing_since: float | None = None
+    effect, said, said_at = None, "", float("-inf")
     while True:
-        failure, ran, pause = "", True, task.seconds
+        failure, ran, penalty = "", True, 0.0
+        host.task_failures.begin(task.name, task.longest_seconds)
         try:
+            effect = task.effect(host) if effect is None else effect
             ran = rests(host, task) or effect() is not False
         except NotStored:
             pass  # the first boot has not come that far
@@ -143,15 +148,9 @@ def repeat(host: Host, task: Task) -> None:
                 said, said_at = str(error), host.clock.monotonic()
         except Exception as error:  # a task must not end for ever because of one surprise
             log.exception("%s: unexpected error", task.name)
-            failure, pause = repr(error), pause + REPEATED_ERROR_SECONDS
-        if failure:
-            failing_since = host.clock.monotonic() if failing_since is None else failing_since
-            if host.clock.monotonic() - failing_since >= FAILING_SECONDS:
-                host.failing_tasks[task.name] = failure[:ERROR_LENGTH]
-        elif ran:
-            failing_since = None
-            host.failing_tasks.pop(task.name, None)
-        host.clock.sleep(pause)
+            failure, penalty = repr(error), REPEATED_ERROR_SECONDS
+        host.task_failures.end(failure, was_due=ran)
+        host.clock.sleep(min(task.seconds, RETRY_SECONDS) + penalty if failure else task.seconds)
 
 
 def rests(host: Host, task: Task) -> bool:

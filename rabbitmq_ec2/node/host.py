@@ -27,6 +27,7 @@ from rabbitmq_ec2.node.machine.services import Services
 from rabbitmq_ec2.node.machine.targets import Targets
 from rabbitmq_ec2.node.protocol_targets import ProtocolTargets
 from rabbitmq_ec2.node.storage.kind import mount_of
+from rabbitmq_ec2.node.task_failures import TaskFailures
 
 DEAD_STORAGE_SECONDS = 300.0
 """Above any stall of EFS that ends by itself: the mount helper starts a dead TLS tunnel again within seconds."""
@@ -82,8 +83,7 @@ class Host:
         """Whether writes to the storage have failed for so long that only another instance helps."""
         self.peer_silent_at = float("-inf")
         """When a peer's host last failed to answer. A short outage can fall between two runs of a slow task."""
-        self.failing_tasks: dict[str, str] = {}
-        """The last error of each agent task that keeps failing."""
+        self.task_failures = TaskFailures(paths.task_failures, clock)
         self.probe: dict[str, str] = {"state": "off"}
         """See `Health.probe`. Other threads read it, so replace it instead of changing it."""
         self.leaving = threading.Event()
@@ -95,6 +95,11 @@ class Host:
     def member(self) -> str:
         """RabbitMQ's own name of this node."""
         return f"rabbit@{self.node}"
+
+    @property
+    def failing_tasks(self) -> dict[str, str]:
+        """The last error of each agent task that keeps failing."""
+        return {task: failure.error for task, failure in self.task_failures.lasting().items()}
 
     def certificates(self) -> Certificates:
         """What makes this host's certificates, with the cluster's authority as it is now."""

@@ -44,6 +44,11 @@ class Paths:
         return self.run / "deregistered"
 
     @property
+    def task_failures(self) -> Path:
+        """Since when each failing agent task has failed."""
+        return self.run / "task-failures.json"
+
+    @property
     def log_cursor(self) -> Path:
         """How much of the journal CloudWatch Logs has. Beside the journal, on the host's own disk."""
         return self.root / "var/lib/rabbitmq-node/log-cursor"

@@ -39,11 +39,14 @@ class CommonMetrics:
         """The values, and the lengths of the longest queues."""
         try:
             queues = prometheus.led_queues()
-        except Unreachable:
+        except Unreachable as error:
+            self._host.task_failures.tolerate(error)
             queues = []
         self._led = queues
         values = {**self._sizes(queues), **self._members(), names.QUEUES: float(len(queues))}
         values.update(backup_overdue(self._host, self._started_at))
+        values.update(self._lock())
+        values[names.TASK_FAILING_TIME] = self._host.task_failures.longest_seconds()
         unfinished = self._rotations.unfinished()
         values[names.UNFINISHED_ROTATIONS] = float(len(unfinished))
         reports = self._exchange([queue for queue in queues if not queue.name.startswith(DELAYED)], unfinished)
@@ -98,7 +101,8 @@ class CommonMetrics:
             if crashed:
                 without_leader = broker.without_leader(self._host.member, all_run=not missing, but=crashed)
                 without_member = broker.without_member(but=crashed)
-        except NotYet:
+        except NotYet as error:
+            self._host.task_failures.tolerate(error)
             return {}
         if not (without_leader or without_member or missing):
             self._replicated_at = self._host.clock.stamp()
@@ -107,6 +111,15 @@ class CommonMetrics:
             names.WITHOUT_MEMBER: float(len(without_member)),
             names.CRASHED: float(len(crashed)),
         }
+
+    def _lock(self) -> Values:
+        """A drain request expires by itself, and stays in the table until somebody needs the lock."""
+        try:
+            lock = self._host.lock.read()
+        except AwsError as error:
+            self._host.task_failures.tolerate(error)
+            return {}
+        return {names.LOCK_TIME: max(0.0, self._age(lock.acquired_at)) if lock and not lock.is_request else 0.0}
 
     def _exchange(self, queues: Sequence[QueueSize], unfinished: Sequence[str]) -> list[QueueReport]:
         """Store this node's report; returns it and those of the others."""
@@ -119,6 +132,7 @@ class CommonMetrics:
             items = [table.get(f"queues/{peer}") for peer in host.peers]
         except AwsError as error:
             log.warning("metrics: cannot read the node table: %s", error)
+            host.task_failures.tolerate(error)
             return [mine]
         return [mine, *(record(QueueReport, item) for item in items if item)]
 

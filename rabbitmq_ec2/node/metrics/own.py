@@ -42,6 +42,7 @@ class OwnMetrics:
             return {**values, **self._health(), **self._boot()}
         except AwsError as error:
             log.warning("metrics: cannot read the node table: %s", error)
+            self._host.task_failures.tolerate(error)
             return values
 
     def _local_disk(self) -> float:

@@ -51,6 +51,7 @@ class Rotations:
             ]
         except AwsError as error:
             log.warning("metrics: cannot determine the rotation state: %s", error)
+            host.task_failures.tolerate(error)
             return []
         return [what for what in found if what]
 

@@ -34,8 +34,8 @@ class CorrectRaftAddresses:
                 )
                 self._stale.acted()
                 self._host.consul.remove_raft_server(node_id(self._host.node))
-        except Unreachable:
-            pass  # Consul is starting
+        except Unreachable as error:  # Consul may be starting
+            self._host.task_failures.tolerate(error)
 
     def _is_stale_leader(self) -> bool:
         consul = self._host.consul

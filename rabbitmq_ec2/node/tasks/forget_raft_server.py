@@ -6,8 +6,6 @@ leader that lacks committed entries. Once removed, it joins as a new server and 
 
 from __future__ import annotations
 
-import contextlib
-
 from rabbitmq_ec2.cluster.consul import RAFT_PORT, node_id
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.journal import log
@@ -23,7 +21,7 @@ class ForgetRaftServer:
 
     def __call__(self) -> None:
         consul, table = self._host.consul, self._host.table
-        with contextlib.suppress(Unreachable):  # Consul is starting
+        try:
             for node in self._dead_servers():
                 order = Ownership.of(table, node)
                 if not order.rebuild or order.left_raft == order.rebuild:
@@ -32,6 +30,8 @@ class ForgetRaftServer:
                     log.info("rebuilding %s: removed its Consul server from the Raft peers", node)
                     put, values = {"left_raft": order.rebuild}, {"rebuild": order.rebuild}  # unless it is obsolete
                     table.try_update(f"node/{node}", put=put, condition="#rebuild = :rebuild", values=values)
+        except Unreachable as error:  # Consul may be starting
+            self._host.task_failures.tolerate(error)
 
     def _dead_servers(self) -> list[str]:
         consul = self._host.consul

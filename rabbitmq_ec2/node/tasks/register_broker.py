@@ -32,8 +32,8 @@ class RegisterBroker:
             if consul.service(identifier) is None and serves(self._host.cluster.health_check_path):
                 log.warning("Consul has lost the registration of %s: registering it again", identifier)
                 consul.register(self._wanted)
-        except Unreachable:
-            pass  # Consul is starting
+        except Unreachable as error:  # Consul may be starting
+            self._host.task_failures.tolerate(error)
 
 
 def service(node: str) -> dict[str, Any]:

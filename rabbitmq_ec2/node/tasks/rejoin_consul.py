@@ -34,7 +34,8 @@ class RejoinConsul:
         addresses = hosts_file.addresses_in(self._host.paths.hosts)
         try:
             wanted = missing_agents(self._host.peers, consul.members(), consul.leader(), addresses)
-        except Unreachable:
+        except Unreachable as error:  # Consul may be starting
+            self._host.task_failures.tolerate(error)
             return
         if not wanted:
             if self._since is not None:

@@ -11,7 +11,7 @@ from rabbitmq_ec2.node.machine.files import Account
 
 class RenewCertificates:
     def __init__(self, host: Host) -> None:
-        self._host = host
+        self._host, self._must_reload = host, False
 
     def __call__(self) -> None:
         paths = self._host.paths
@@ -24,7 +24,10 @@ class RenewCertificates:
         if certificates.for_rabbitmq(_group(paths.rabbitmq_tls)):
             log.info("RabbitMQ's certificate is renewed")
         if certificates.for_consul(_group(paths.consul_tls)):
+            self._must_reload = True  # until it succeeds: the next call finds the file already renewed
+        if self._must_reload:
             self._host.consul.reload()
+            self._must_reload = False
             log.info("Consul's certificate is renewed")
 
 

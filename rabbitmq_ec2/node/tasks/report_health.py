@@ -30,7 +30,7 @@ class ReportHealth:
         host = self._host
         mounted = host.mount.is_there
         seen = {"mounted": mounted, "consul": self._consul(), "versions": self._versions()}
-        seen["failing_tasks"] = host.failing_tasks.copy()
+        seen["failing_tasks"] = host.failing_tasks
         seen["probe"] = host.probe.copy()
         if seen == self._said and host.clock.monotonic() - self._said_at < REPORT_EVERY_SECONDS:
             return

@@ -57,3 +57,4 @@ class SpreadLeaders:
             self._uneven.note(False)
             if isinstance(error, ServerError):
                 raise
+            self._host.task_failures.tolerate(error)

@@ -109,4 +109,5 @@ class SuspendClients:
         result = self._host.run(["rabbitmqctl", "eval", expression], limit=COMMAND_SECONDS)
         if not result.ok:
             log.warning("rabbitmqctl eval: %s", result.output[-300:])
+            self._host.task_failures.tolerate(f"rabbitmqctl eval: {result.output[-300:]}")
         return result.ok

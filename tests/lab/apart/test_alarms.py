@@ -16,12 +16,14 @@ import yaml
 from pika.adapters.blocking_connection import BlockingChannel
 
 from rabbitmq_ec2.cluster.clock import Clock
+from rabbitmq_ec2.cluster.lock import LOCK
 from rabbitmq_ec2.cluster.rotation import Orders, Rotation
 from rabbitmq_ec2.lab.control import ask
 from rabbitmq_ec2.lab.efs.faults import NodeStorage
 from rabbitmq_ec2.lab.efs.injector import Mode
 from rabbitmq_ec2.lab.hosts.host import Host
 from rabbitmq_ec2.lab.paths import LabPaths
+from rabbitmq_ec2.node.machine.paths import Paths
 from rabbitmq_ec2.operations.clients.nodes import read_nodes
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.drill.faults.outage import MEMBER
@@ -44,6 +46,13 @@ AWAY_SECONDS = 240.0
 
 HOLD_FILES = """
 spawn(fun() -> put(files, [file:open("/dev/null", [raw]) || _ <- lists:seq(1, 820)]), timer:sleep(infinity) end).
+"""
+
+BREAK_A_TASK = f"""
+import json, pathlib, time
+pathlib.Path("{Paths().volume_tags}").write_text("not JSON")
+failure = dict(first_at=time.monotonic() - 3600, last_at=time.monotonic() - 3600, error="", grace=120)
+pathlib.Path("{Paths().task_failures}").write_text(json.dumps({{"volume tags": failure}}))
 """
 
 WRITES = "dd if=/dev/zero of=/mnt/rabbitmq/filler.$i bs=512 oflag=direct"
@@ -192,9 +201,29 @@ def set_back_the_last_full_replication(lab: Lab, hosts: list[Host]) -> None:
         host.run(["systemctl", "start", "rabbitmq-node-agent"])
 
 
+def fail_the_self_checks(lab: Lab, watch: Watch, host: Host) -> None:
+    """Confirms stop on all nodes. A task's failure and the lock are set back, because their alarms wait for long."""
+    table = NodeTable(lab.deployment)
+    then = (datetime.now(UTC) - timedelta(hours=3)).isoformat(timespec="seconds")
+    holder = {"holder_node": lab.environment.nodes[0].name, "holder_instance": host.spec.instance_id}
+    table.put(LOCK, {**holder, "acquired_at": then, "reason": "a test"})
+    host.run(["systemctl", "stop", "rabbitmq-node-agent"])
+    host.run(["python3", "-c", BREAK_A_TASK])
+    host.run(["systemctl", "start", "rabbitmq-node-agent"])
+    host.run(["rabbitmqctl", "eval", "rabbit_alarm:set_alarm({{resource_limit, disk, node()}, []})."])
+    watch.until({"ALARM: agent-task-failing", "ALARM: maintenance-lock-held", "ALARM: probe-failing"})
+    findings = str(survey(lab.deployment).findings)
+    assert "agent task volume tags keeps failing" in findings
+    assert "the probe of " in findings
+    host.run(["rabbitmqctl", "eval", "rabbit_alarm:clear_alarm({resource_limit, disk, node()})."])
+    host.run(["rm", str(Paths().volume_tags)])
+    table.delete(LOCK, condition="#reason = :reason", values={"reason": "a test"})
+
+
 def test_every_alarm_goes_off_by_its_cause_and_tells_somebody_once(alarmed: Lab) -> None:
     lab, watch = alarmed, Watch(alarmed)
     a, b, c = (lab.host(str(node.instance_id)) for node in read_nodes(lab.deployment))
+    fail_the_self_checks(lab, watch, a)
     rotate(lab, "monitoring")
     leave_little(b, c, lab)
     fail_backups(lab)

@@ -12,7 +12,7 @@ import pytest
 from cryptography import x509
 
 from rabbitmq_ec2.cluster import authority, commands
-from rabbitmq_ec2.cluster.errors import Refusal
+from rabbitmq_ec2.cluster.errors import Refusal, Unreachable
 from rabbitmq_ec2.node.credentials import handshake
 from rabbitmq_ec2.node.credentials.certificate import CERTIFICATE, TRUSTED
 from rabbitmq_ec2.node.tasks.publish_authority import PublishAuthority
@@ -166,6 +166,17 @@ def test_the_agent_renews_what_a_boot_has_made_and_restarts_nothing(node: World)
     assert (node.paths.rabbitmq_tls / CERTIFICATE).read_text() != before
     assert node.loopback.calls.count(reload) == 1
     assert node.programs.ran("systemctl") == []
+
+
+def test_a_reload_that_failed_is_repeated(node):
+    ensure(node)
+    node.clock.sleep(timedelta(days=30).total_seconds())
+    renew = RenewCertificates(node.host())
+    for _ in range(2):
+        with pytest.raises(Unreachable):
+            renew()
+    node.loopback.on("PUT /v1/agent/reload")
+    renew()
 
 
 def serve(world: World) -> int:

@@ -139,10 +139,12 @@ def test_a_node_of_a_healthy_cluster_sends_every_metric(world: World, publish: P
         names.UNFINISHED_ROTATIONS: 0,
         names.BACKUP_OVERDUE: 0,
         names.BACKUP_INCOMPLETE: 0,
+        names.TASK_FAILING_TIME: 0,
+        names.LOCK_TIME: 0,
     }
 
 
-def test_a_node_has_at_most_45_series_and_none_named_after_a_queue(world: World, publish: PublishMetrics) -> None:
+def test_a_node_has_at_most_47_series_and_none_named_after_a_queue(world: World, publish: PublishMetrics) -> None:
     many = "\n".join(f'rabbitmq_detailed_queue_messages{{vhost="/",queue="q{n}"}} {n}' for n in range(1000))
     world.loopback.on("GET /metrics/detailed", many)
     series = set()
@@ -152,7 +154,7 @@ def test_a_node_has_at_most_45_series_and_none_named_after_a_queue(world: World,
     for _, request in world.cloudwatch.calls:
         for datum in request["MetricData"]:
             series.add((datum["MetricName"], *((of["Name"], of["Value"]) for of in datum["Dimensions"])))
-    assert len(series) <= 45
+    assert len(series) <= 47
     assert {name for name, *_ in series} == {*names.OF_NODE, *names.OF_CLUSTER}
     assert "q999" not in str(series)
 
@@ -291,3 +293,13 @@ def test_only_a_failing_probe_counts(world, publish, state, value):
     publish._host.probe = {"state": state}
     publish()
     assert sent(world)[names.PROBE_FAILING] == sent(world, names.NODE)[names.PROBE_FAILING] == value
+
+
+@pytest.mark.parametrize(("is_request", "seconds"), [(False, 9000), (True, 0)])
+def test_the_age_of_the_lock_and_of_a_hanging_task_are_sent(world, publish, is_request, seconds):
+    host = publish._host
+    assert host.lock.request_drain() if is_request else host.lock.acquire("replaced")
+    host.task_failures.begin("names")
+    world.clock.sleep(9000)
+    publish()
+    assert (sent(world)[names.LOCK_TIME], sent(world)[names.TASK_FAILING_TIME]) == (seconds, 9000)
