@@ -55,6 +55,10 @@ DELAYED = "amq.delayed."
 """The name prefix of the queues in which the plugin keeps delayed messages. These are already confirmed, so no team's
 cap or TTL may drop them. Their own cap only refuses new messages."""
 
+PROBE_VHOST = "rabbitmq-ec2-probe"
+"""The virtual host in which the nodes probe their service. `Broker` leaves it out of listings, and the plugin out of
+backups (plugin/src/backup/message_backup_export.erl)."""
+
 ABOVE_TEAMS = 10_000
 """The priority of the policies that keep dead letters and delayed messages from being lost, even if inspected."""
 

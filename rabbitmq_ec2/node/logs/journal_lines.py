@@ -36,6 +36,13 @@ class Line:
     """Milliseconds since 1970."""
     text: str
     """A JSON document, whose fields CloudWatch Logs Insights finds by itself: `service` and `message`."""
+    service: str = ""
+    message: str = ""
+
+    def saying(self, service: str, message: str) -> Line:
+        """A line at the same place and time."""
+        text = json.dumps({"service": service, "message": message}, ensure_ascii=False)
+        return Line(self.cursor, self.boot, self.timestamp, text, service, message)
 
 
 def parse(printed: bytes) -> Line:
@@ -43,8 +50,8 @@ def parse(printed: bytes) -> Line:
     found = json.loads(printed)
     service = SERVICES.get(found.get("UNIT") or found.get("_SYSTEMD_UNIT"), USER_DATA)
     message = _text(found.get("MESSAGE")).encode(errors="replace")[:LONGEST].decode(errors="ignore")
-    text = json.dumps({"service": service, "message": message}, ensure_ascii=False)
-    return Line(found["__CURSOR"], found["_BOOT_ID"], int(found["__REALTIME_TIMESTAMP"]) // 1000, text)
+    place = Line(found["__CURSOR"], found["_BOOT_ID"], int(found["__REALTIME_TIMESTAMP"]) // 1000, "")
+    return place.saying(service, message)
 
 
 def _text(value: Any) -> str:

@@ -1,14 +1,16 @@
 """Sends the journal to CloudWatch Logs as it is written.
 
 A program of its own, which starts before boot and agent and ends after them: what a boot says when it refuses, and the
-last lines of a departure, get out like any other line. Each line arrives at least once: twice only if this program was
-killed between a call and the note of how far it came.
+last lines of a departure, get out like any other line. Each line within the budget arrives at least once: twice only if
+this program was killed between a call and the note of how far it came.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import signal
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Callable, Protocol
 
@@ -19,6 +21,7 @@ from rabbitmq_ec2.cluster.configuration import read_instance
 from rabbitmq_ec2.cluster.errors import NotYet, Refusal
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.node.logs.batch import Batch
+from rabbitmq_ec2.node.logs.budget import Budget
 from rabbitmq_ec2.node.logs.journal_lines import Journal, Line
 from rabbitmq_ec2.node.machine.metadata import Metadata
 from rabbitmq_ec2.node.machine.paths import Paths
@@ -33,6 +36,9 @@ PAUSE_SECONDS = 5.0
 """After a call that failed, and after an end of journalctl that nobody asked for."""
 
 REPEATED_ERROR_SECONDS = 300.0
+
+REPORT_SECONDS = 60.0
+"""Dropped lines are counted for this long, and then reported in one line."""
 
 
 class Source(Protocol):
@@ -66,6 +72,7 @@ class Shipper:
         self._stream = ""
         """The stream that is known to exist."""
         self._complained_at = float("-inf")
+        self._budget, self._batch, self._send_at = Budget(), Batch(), math.inf
 
     def ship(self) -> None:
         """Send whatever is written, until `end`; then the rest of it."""
@@ -86,20 +93,32 @@ class Shipper:
         self._source = source = self._open(self._cursor(), follow=follow)
         if follow and self._is_ending:  # the signal came just before
             source.stop()
-        batch, due = Batch(), 0.0
-        while (lines := source.read(max(0.0, due - self._clock.monotonic()) if batch else None)) is not None:
-            for line in lines:
-                if not batch:
-                    due = self._clock.monotonic() + GATHER_SECONDS
-                if not batch.add(line):
-                    self._send(batch)
-                    batch = Batch()
-                    batch.add(line)
-            if batch and self._clock.monotonic() >= due:
-                self._send(batch)
-                batch = Batch()
-        if batch:
-            self._send(batch)
+        report_at = math.inf
+        while (lines := source.read(self._seconds_until(min(self._send_at, report_at)))) is not None:
+            self._gather(filter(None, map(self._budget.admit, lines)))
+            now = self._clock.monotonic()
+            if now >= report_at:
+                self._gather(self._budget.report())
+            report_at = min(report_at, now + REPORT_SECONDS) if self._budget.has_dropped else math.inf
+            if now >= self._send_at:
+                self._flush()
+        self._gather(self._budget.report())
+        self._flush()
+
+    def _seconds_until(self, moment: float) -> float | None:
+        return None if moment == math.inf else max(0.0, moment - self._clock.monotonic())
+
+    def _gather(self, lines: Iterable[Line]) -> None:
+        for line in lines:
+            if not self._batch.add(line):
+                self._flush()
+                self._batch.add(line)
+            self._send_at = min(self._send_at, self._clock.monotonic() + GATHER_SECONDS)
+
+    def _flush(self) -> None:
+        if self._batch:
+            self._send(self._batch)
+        self._batch, self._send_at = Batch(), math.inf
 
     def _send(self, batch: Batch) -> None:
         """Returns when CloudWatch Logs has it. Until then nothing more is read."""
