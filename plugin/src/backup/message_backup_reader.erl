@@ -62,6 +62,7 @@ send(Rest, Count, Data, Caller, Ref) ->
     case Rest of [] -> Size; _ -> Size + send(Rest, 0, <<>>, Caller, Ref) end.
 
 %% An error cut down to its kind and place, because the rest could contain a message.
+%% cluster/backup/findings.py puts it into words.
 cause(Reason, Stack) -> {kind(Reason), [{M, F} || {M, F, _, _} <- lists:sublist(Stack, 2)]}.
 
 kind(Reason) when tuple_size(Reason) > 0 -> kind(element(1, Reason));
@@ -98,8 +99,10 @@ replica(Q) -> {element(1, amqqueue:get_pid(Q)), node()}.
 
 %% Waits until the local replica has applied what a leader, confirmed by a majority, has applied.
 catch_up(Q) ->
-    {ok, Leader} = quorum_compat_queue:confirm_leader(replica(Q), ?TIMEOUT),
-    await_applied(replica(Q), applied(Leader), ?TIMEOUT div 10).
+    case quorum_compat_queue:confirm_leader(replica(Q), ?TIMEOUT) of
+        {ok, Leader} -> await_applied(replica(Q), applied(Leader), ?TIMEOUT div 10);
+        unavailable -> error(queue_has_no_leader)
+    end.
 
 await_applied(_, _, 0) -> error(replica_is_behind);
 await_applied(Replica, Index, Attempts) ->

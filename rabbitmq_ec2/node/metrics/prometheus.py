@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from rabbitmq_ec2.cluster import loopback
 from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.cluster.limits import PROBE_VHOST
 
 PORT = 15692
 
@@ -17,7 +18,7 @@ QUEUES = "/metrics/detailed?family=queue_coarse_metrics&family=queue_metrics"
 
 _SAMPLE = re.compile(r"^(rabbitmq_\w+)(?:\{.*\})? (\S+)$", re.MULTILINE)
 _SIZE = re.compile(r"^rabbitmq_detailed_queue_(messages|messages_bytes|consumers)\{(.*)\} (\S+)$", re.MULTILINE)
-_STREAM = re.compile(r'^rabbitmq_detailed_queue_info\{(.*),queue_type="rabbit_stream_queue",', re.MULTILINE)
+_INFO = re.compile(r'^rabbitmq_detailed_queue_info\{(.*),queue_type="([^"]*)",', re.MULTILINE)
 _LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
 
 
@@ -45,18 +46,29 @@ def totals() -> Mapping[str, float]:
 
 
 def led_queues() -> list[QueueSize]:
-    """All queues that this node leads. Raises Unreachable."""
+    """All queues that this node leads, but for the probe's. Raises Unreachable.
+
+    A deleted queue can keep its metrics for two minutes (rabbit_core_metrics_gc.erl). It has no `queue_info`, but nor
+    has any queue with RabbitMQ 4.0.
+    """
     samples: defaultdict[str, dict[str, float]] = defaultdict(dict)
     text = _text(QUEUES)
-    streams = set(_STREAM.findall(text))
+    types = {_queue(labels): kind for labels, kind in _INFO.findall(text)}
     for name, labels, value in _SIZE.findall(text):
         samples[labels]["size" if name == "messages_bytes" else name] = float(value)
     found = []
     for labels, values in samples.items():
+        vhost, name = key = _queue(labels)
+        if vhost == PROBE_VHOST or (types and key not in types):
+            continue
         if "messages" in values:  # otherwise the queue would be reported as empty
-            of = {name: _unescaped(label) for name, label in _LABEL.findall(labels)}
-            found.append(QueueSize(of.get("vhost", ""), of.get("queue", ""), is_stream=labels in streams, **values))
+            found.append(QueueSize(vhost, name, is_stream=types.get(key) == "rabbit_stream_queue", **values))
     return found
+
+
+def _queue(labels: str) -> tuple[str, str]:
+    of = {name: _unescaped(label) for name, label in _LABEL.findall(labels)}
+    return of.get("vhost", ""), of.get("queue", "")
 
 
 def _unescaped(label: str) -> str:

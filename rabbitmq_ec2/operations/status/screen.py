@@ -144,9 +144,10 @@ def _facts(seen: Survey) -> list[tuple[str, str]]:
 
 
 def _backup(state: State, now: datetime) -> str:
-    age = f"{_duration(age_seconds(state.good_at, now))} old" if state.good_at else "none yet"
+    age = _duration(age_seconds(state.good_at, now)) if state.good_at else ""
+    last = f"skipped {age} ago, when no application had a queue or exchange" if state.empty else f"{age} old"
     failure = f" (the last attempt failed: {state.error})" if state.error else ""
-    return ("nothing to save" if state.empty else age) + failure
+    return (last if age else "none yet") + failure
 
 
 def _delayed(broker: BrokerView) -> str:

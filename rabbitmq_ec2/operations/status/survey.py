@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any
 
@@ -10,7 +10,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES
 from rabbitmq_ec2.cluster.backup.state import State
-from rabbitmq_ec2.cluster.broker import QuorumQueue
+from rabbitmq_ec2.cluster.broker import Broker, QuorumQueue
 from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.health import MAX_GROWN_STREAM_MIB, crashed_queues, incomplete_queues, missing_nodes, named
@@ -247,10 +247,12 @@ def survey(deployment: Deployment) -> Survey:
         [LOCK, *backups.values(), *(f"{kind}/{name}" for name in names for kind in ("node", "health", "queues"))]
     )
     held = record(Lock, items[LOCK]) if LOCK in items else None
+    reports = [record(QueueReport, items[f"queues/{name}"]) for name in names if f"queues/{name}" in items]
     missing: list[str] = []
     broker: BrokerView | None = None
     try:
         broker = read_broker(deployment)
+        reports = without_deleted(reports, broker_of(deployment))
     except Unreachable as error:
         missing.append(str(error))
     except OperationError as error:
@@ -270,7 +272,7 @@ def survey(deployment: Deployment) -> Survey:
         held,
         held is not None and instance_lives(deployment, held.holder_instance),
         broker,
-        [record(QueueReport, items[f"queues/{name}"]) for name in names if f"queues/{name}" in items],
+        reports,
         alarms,
         missing,
         backups={kind: record(State, items.get(name, {})) for kind, name in backups.items()},
@@ -290,11 +292,24 @@ def read_broker(deployment: Deployment) -> BrokerView:
     return BrokerView(running, uptime, queues, short, delayed, until, plugin, streams, crashed)
 
 
+def without_deleted(reports: list[QueueReport], broker: Broker) -> list[QueueReport]:
+    """The reports without the queues and streams that have been deleted since. Raises Unreachable."""
+    if not any(queue["messages"] for report in reports for queue in report.longest):
+        return reports
+    queues = broker.get("queues?disable_stats=true&columns=vhost,name", list)
+    exist = {(one["vhost"], one["name"]) for one in queues}
+    return [replace(one, longest=[q for q in one.longest if (q["vhost"], q["name"]) in exist]) for one in reports]
+
+
 def read_alarms(deployment: Deployment) -> list[str]:
-    """The cluster's alarms in effect, each with its reason."""
+    """The cluster's alarms in effect, each with its description. CloudWatch's own reason only lists data points."""
     prefix = f"{deployment.environment.cluster_name}-"
     alarms = listed(deployment.aws.cloudwatch, "describe_alarms", "MetricAlarms", AlarmNamePrefix=prefix)
-    return [f"{one['AlarmName']}: {one.get('StateReason', '')}" for one in alarms if one["StateValue"] == "ALARM"]
+    return [
+        f"{one['AlarmName']}: {one.get('AlarmDescription') or one.get('StateReason', '')}"
+        for one in alarms
+        if one["StateValue"] == "ALARM"
+    ]
 
 
 def instance_lives(deployment: Deployment, instance_id: str) -> bool:

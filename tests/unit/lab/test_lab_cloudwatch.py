@@ -129,6 +129,17 @@ def test_an_alarm_may_look_at_an_expression(aws: EmulatedAws, minutes: Minutes) 
     assert minutes.pass_one(used=600)["share"] == "OK"
 
 
+def test_the_reason_of_a_state_is_worded_as_by_cloudwatch(aws, minutes):
+    aws.deploy("alarms", {"A": alarm("a", "notBreaching", minutes=1)})
+    minutes.pass_one(a=99)
+    [fired] = aws.emulator.alarms()
+    assert fired.reason.startswith("Threshold Crossed: 1 out of the last 1 datapoints [99.0 (")
+    assert "] was greater than the threshold (" in fired.reason
+    minutes.pass_one()
+    [cleared] = aws.emulator.alarms()
+    assert cleared.reason.endswith("for 1 period and 1 missing datapoint was treated as [NonBreaching].")
+
+
 def test_a_composite_alarm_follows_those_that_it_names(aws: EmulatedAws, minutes: Minutes) -> None:
     def arn(name: str) -> Any:
         return {"Fn::GetAtt": [name, "Arn"]}

@@ -38,6 +38,8 @@ rabbitmq_detailed_queue_messages{vhost="/",queue="dead-letter"} 5
 rabbitmq_detailed_queue_messages{vhost="/",queue="amq.delayed.reminders"} 50000
 """
 
+INFO = 'rabbitmq_detailed_queue_info{vhost="%s",queue="%s",queue_type="rabbit_quorum_queue",membership="leader"} 1\n'
+
 
 @pytest.fixture(autouse=True)
 def _caps(world: World) -> None:
@@ -81,6 +83,7 @@ def test_a_long_stream_is_not_a_full_queue(world, publish, kind, percent):
     labels = 'vhost="/",queue="events"'
     long = f"rabbitmq_detailed_queue_messages{{{labels}}} {9 * QUEUES.max_length}\n"
     info = f'rabbitmq_detailed_queue_info{{{labels},queue_type="{kind}",membership="leader"}} 1\n'
+    info += INFO % ("/", "orders")
     world.loopback.on("GET /metrics/detailed", SIZES + long + info)
     publish()
     assert sent(world)[names.FULLEST_QUEUE] == percent
@@ -303,3 +306,12 @@ def test_the_age_of_the_lock_and_of_a_hanging_task_are_sent(world, publish, is_r
     world.clock.sleep(9000)
     publish()
     assert (sent(world)[names.LOCK_TIME], sent(world)[names.TASK_FAILING_TIME]) == (seconds, 9000)
+
+
+def test_deleted_queues_and_those_of_the_probe_are_left_out(world, publish):
+    probe = 'rabbitmq_detailed_queue_messages{vhost="rabbitmq-ec2-probe",queue="dead-letter"} 7\n'
+    info = INFO % ("rabbitmq-ec2-probe", "dead-letter") + INFO % ("/", r"a \"b\"")
+    world.loopback.on("GET /metrics/detailed", SIZES + probe + info)
+    publish()
+    assert (sent(world)[names.QUEUES], sent(world)[names.HELD]) == (1, 0)
+    assert [one["name"] for one in world.dynamodb.item(f"queues/{NODE}")["longest"]] == ['a "b"']

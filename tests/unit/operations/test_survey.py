@@ -18,7 +18,7 @@ from rabbitmq_ec2.operations.clients.nodes import Node
 from rabbitmq_ec2.operations.maintenance.replace import OF_ROTATIONS, objections, remedied_by_replacing, to_replace
 from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
 from rabbitmq_ec2.operations.status.screen import status_screen
-from rabbitmq_ec2.operations.status.survey import BrokerView, Finding, Survey
+from rabbitmq_ec2.operations.status.survey import BrokerView, Finding, Survey, read_alarms, without_deleted
 
 NOW = datetime(2026, 3, 1, 12, 0, tzinfo=UTC)
 NAMES = ["mq-a", "mq-b", "mq-c"]
@@ -297,3 +297,23 @@ def test_a_probe_that_fails_everywhere_is_named_and_lets_a_roll_deploy_the_fix()
 )
 def test_no_other_probe_is_a_finding(changes):
     assert "probe" not in said(survey(health=survey().health | {"mq-a": health(0, **changes)}))
+
+
+def test_an_alarm_is_shown_with_its_description_instead_of_its_data(monkeypatch):
+    firing = {"AlarmName": "mq-memory", "StateValue": "ALARM", "StateReason": "Threshold Crossed: [5.0]"}
+    alarms = [firing | {"AlarmDescription": "A broker is short of memory."}, firing, firing | {"StateValue": "OK"}]
+    monkeypatch.setattr("rabbitmq_ec2.operations.status.survey.listed", lambda *_, **__: alarms)
+    assert read_alarms(Mock()) == ["mq-memory: A broker is short of memory.", "mq-memory: Threshold Crossed: [5.0]"]
+
+
+def test_a_queue_that_was_deleted_after_a_report_is_not_among_the_longest():
+    longest = [{"vhost": vhost, "name": "events", "messages": 9} for vhost in ("/", "shop")]
+    existing = Mock(get=Mock(return_value=[{"vhost": "shop", "name": "events"}]))
+    reports = without_deleted([QueueReport(NOW.isoformat(), longest=longest)], existing)
+    assert survey(queues=reports).longest_queues() == [("shop", "events", 9)]
+
+
+def test_a_backup_that_found_nothing_says_when_that_was():
+    skipped = State((NOW - timedelta(minutes=4)).isoformat(), empty=True)
+    shown = screen_of(survey(backups={"definitions": State(), "messages": skipped}))
+    assert "definitions: none yet; messages: skipped 4 min ago, when no application had a queue" in shown

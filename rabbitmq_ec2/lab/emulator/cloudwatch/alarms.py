@@ -6,6 +6,7 @@ It sets states only. What an alarm does when its state changes is in lab/emulato
 import operator
 import re
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
 from typing import Any
 
 from moto.cloudwatch.models import Alarm, CloudWatchBackend
@@ -58,12 +59,33 @@ def _evaluate(alarm: Alarm, recent: Recent, last: int, periods: int, needed: int
     breaching = [
         alarm.treat_missing_data == "breaching" if value is None else beyond(value, alarm.threshold) for value in values
     ]
-    said = ", ".join("none" if value is None else f"{value:g}" for value in values)
-    _set(
-        alarm,
-        "ALARM" if sum(breaching) >= needed else "OK",
-        f"[{said}] {alarm.comparison_operator} {alarm.threshold:g}",
+    fires = sum(breaching) >= needed
+    known = [(minute, series[minute]) for minute in reversed(minutes) if minute in series]
+    _set(alarm, "ALARM" if fires else "OK", _reason(alarm, known, periods, needed, fires=fires))
+
+
+def _reason(alarm: Alarm, known: list[tuple[int, float]], periods: int, needed: int, *, fires: bool) -> str:
+    """In CloudWatch's words, which list the data points behind the new state, newest first."""
+    points = [
+        f"{float(value)} ({datetime.fromtimestamp(60 * minute, UTC):%d/%m/%y %H:%M:%S})"
+        for minute, value in known
+        if _BEYOND[alarm.comparison_operator](value, alarm.threshold) == fires
+    ]
+    if not points:
+        missing, rule = periods - len(known), "Breaching" if fires else "NonBreaching"
+        received = f"{_counted(len(known) or 'no', 'datapoint')} received for {periods} period{'s' * (periods > 1)}"
+        return f"Threshold Crossed: {received} and {_counted(missing, 'missing datapoint')} treated as [{rule}]."
+    comparison = re.sub("(?=[A-Z])", " ", alarm.comparison_operator.removesuffix("Threshold")).lower()
+    minimum, turn = (needed, "OK -> ALARM") if fires else (periods - needed + 1, "ALARM -> OK")
+    return (
+        f"Threshold Crossed: {len(points)} out of the last {periods} datapoints [{', '.join(points)}] "
+        f"{'were' if len(points) > 1 else 'was'}{'' if fires else ' not'}{comparison} the threshold "
+        f"({float(alarm.threshold)}) (minimum {minimum} datapoint{'s' * (minimum > 1)} for {turn} transition)."
     )
+
+
+def _counted(number: int | str, noun: str) -> str:
+    return f"1 {noun} was" if number == 1 else f"{number} {noun}s were"
 
 
 def _series(alarm: Alarm, recent: Recent) -> Minutes:
