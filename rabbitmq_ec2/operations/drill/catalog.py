@@ -82,6 +82,10 @@ class Drill:
         return None
 
 
+WRITE_ERRORS = {"full": (r"\benospc\b",), "read-only": (r"\berofs\b",)}
+"""The crashes of processes whose writes fail, by EFS failure mode."""
+
+
 def efs_drill(name: str, description: str, expected: str, mode: str, count: int, seconds: float = 30) -> Drill:
     """A drill that puts EFS into a failure mode on `count` nodes for `seconds`."""
     return Drill(
@@ -92,6 +96,7 @@ def efs_drill(name: str, description: str, expected: str, mode: str, count: int,
         storage="efs",
         prepare=insert_file_system(count),
         clean_up=remove_file_system(count),
+        expected_crashes=WRITE_ERRORS.get(mode, ()),
     )
 
 
@@ -197,6 +202,7 @@ DRILLS: Sequence[Drill] = (
         storage="efs",
         prepare=insert_file_system(1),
         clean_up=remove_file_system(1),
+        expected_crashes=WRITE_ERRORS["read-only"],
     ),
     Drill(
         "efs-outgrown",
