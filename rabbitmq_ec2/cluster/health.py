@@ -7,10 +7,11 @@ check that returns a string returns what is missing, or None if nothing is.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from rabbitmq_ec2.cluster.broker import Broker, QuorumQueue
+from rabbitmq_ec2.cluster.clock import Clock
 from rabbitmq_ec2.cluster.consul import RAFT_PORT, GossipMember, RaftServer, node_id
 
 NAMED_QUEUES = 5
@@ -18,6 +19,15 @@ NAMED_QUEUES = 5
 
 MAX_GROWN_STREAM_MIB = 256
 """The agent gives a larger stream no second replica: its publishers get no confirms until the copy is complete."""
+
+FAILING_SECONDS = 120.0
+"""How long a queue may keep failing before nothing waits for it. Enough for two restarts of a stopped member."""
+
+CALM_SECONDS = 90.0
+"""How long such a queue must work to count as healthy again. A drain can take 50 s between two polls."""
+
+Statuses = Mapping[tuple[str, str], Sequence[Mapping[str, Any]]]
+"""What `Broker.quorum_statuses` returns."""
 
 
 def has_majority(count: int, total: int) -> bool:
@@ -101,20 +111,78 @@ def uneven_leaders(queues: Sequence[QuorumQueue], size: int) -> str | None:
     return "; ".join(most) or None
 
 
-def crashed_queues(statuses: Mapping[tuple[str, str], Sequence[Mapping[str, Any]]]) -> set[tuple[str, str]]:
+def crashed_queues(statuses: Statuses) -> set[tuple[str, str]]:
     """Queues that have no majority because their processes have crashed on running nodes. Nothing waits for them.
 
-    One argument can cause that, such as an `x-consumer-timeout` of 2^63 - 1. Such a queue does not recover, and a node
-    that leaves keeps its files. If several virtual hosts or half of all queues are affected, the nodes or their storage
-    may be at fault, so none is returned.
+    One argument or policy can do that to any number of queues. A node that leaves keeps their files. A member on a node
+    where no queue works does not count, because that node or its storage is at fault.
     """
-    found = {
+    working = {member.get("Node Name") for members in statuses.values() for member in members if _works(member)}
+    return {
         key
         for key, members in statuses.items()
-        if members and not has_majority(sum(member.get("Raft State") != "noproc" for member in members), len(members))
+        if members
+        and not has_majority(
+            sum(not (_is_stopped(member) and member.get("Node Name") in working) for member in members), len(members)
+        )
     }
-    most_run = has_majority(len(statuses) - len(found), len(statuses))
-    return found if most_run and len({vhost for vhost, _ in found}) == 1 else set()
+
+
+def _is_stopped(member: Mapping[str, Any]) -> bool:
+    """Whether a queue member's process is not running, although its node answers."""
+    return member.get("Raft State") == "noproc"
+
+
+def _works(member: Mapping[str, Any]) -> bool:
+    return member.get("Raft State") in ("leader", "follower")
+
+
+class FailingQueues:
+    """Finds the queues that keep failing on working nodes, from repeated polls.
+
+    A member stays down only after three crashes in 5 s, so a queue that recovers slowly crashes and restarts forever.
+    And while a fix is deployed, a queue that had crashed runs on the new nodes only. No single poll tells either from
+    an election or a restart.
+
+    No queue is to blame while one of `nodes`, RabbitMQ node names, is at fault.
+    """
+
+    def __init__(self, clock: Clock, nodes: Sequence[str]) -> None:
+        self._clock, self._nodes = clock, nodes
+        self._leaders: dict[tuple[str, str], object] = {}
+        self._spans: dict[tuple[str, str], tuple[float, float]] = {}
+        """When each queue was first and last seen disturbed."""
+
+    def update(self, statuses: Statuses) -> set[tuple[str, str]]:
+        """The queues that for FAILING_SECONDS have kept showing a stopped member, no leader or another leader."""
+        now, before = self._clock.monotonic(), self._leaders
+        self._leaders = {
+            key: member.get("Node Name")
+            for key, members in statuses.items()
+            for member in members
+            if member.get("Raft State") == "leader"
+        }
+        disturbed = {
+            key
+            for key, members in statuses.items()
+            if key not in self._leaders
+            or before.get(key, self._leaders[key]) != self._leaders[key]
+            or any(map(_is_stopped, members))
+        }
+        self._spans = {key: span for key, span in self._spans.items() if now - span[1] < CALM_SECONDS}
+        self._spans.update({key: (self._spans.get(key, (now,))[0], now) for key in disturbed})
+        if any(_is_at_fault(node, statuses, disturbed) for node in self._nodes):
+            self._spans.clear()
+        return {key for key, (first, last) in self._spans.items() if last - first >= FAILING_SECONDS}
+
+
+def _is_at_fault(node: str, statuses: Statuses, disturbed: Collection[tuple[str, str]]) -> bool:
+    """Whether no undisturbed queue works on the node, or most of the queues that work at all have stopped there."""
+    own = {key: member for key, members in statuses.items() for member in members if member.get("Node Name") == node}
+    if not any(_works(member) for key, member in own.items() if key not in disturbed):
+        return True
+    working = [key for key in own if any(map(_works, statuses[key]))]
+    return has_majority(sum(_is_stopped(own[key]) for key in working), len(working))
 
 
 class CatchUp:
@@ -133,13 +201,13 @@ class CatchUp:
         self._marks: dict[tuple[str, str], int] = {}
         self._passed: set[tuple[str, str]] = set()
 
-    def behind(self, broker: Broker, queues: Iterable[QuorumQueue]) -> str | None:
+    def behind(self, broker: Broker, queues: Iterable[QuorumQueue], statuses: Statuses | None = None) -> str | None:
         """The first queue that is behind. Raises Unreachable when the broker does not answer.
 
         All queues get their mark in the first call. A busy queue's followers always trail a fresh mark, so marking
-        them in turn would take one call per queue.
+        them in turn would take one call per queue. Pass `statuses` if you have just read them.
         """
-        first, statuses = None, broker.quorum_statuses()
+        first, statuses = None, broker.quorum_statuses() if statuses is None else statuses
         crashed = crashed_queues(statuses)
         for queue in queues:
             key = (queue.vhost, queue.name)
@@ -154,7 +222,7 @@ class CatchUp:
             self._passed.clear()
         return first
 
-    def _reason(self, key: tuple[str, str], members: Sequence[dict[str, Any]]) -> str | None:
+    def _reason(self, key: tuple[str, str], members: Sequence[Mapping[str, Any]]) -> str | None:
         if not members:
             return None  # deleted meanwhile
         if key not in self._marks:
@@ -169,13 +237,13 @@ class CatchUp:
         return None
 
 
-def _last_index(member: dict[str, Any]) -> int:
+def _last_index(member: Mapping[str, Any]) -> int:
     """The last index in a member's log or snapshot. A member that has received only a snapshot reports 0, or an old
     index, for its log (seen with 4.3.6)."""
     return max(_index(member, "Last Log Index"), _index(member, "Snapshot Index"))
 
 
-def _index(member: dict[str, Any], name: str) -> int:
+def _index(member: Mapping[str, Any], name: str) -> int:
     """0 for an unreachable member, which has a word in place of the number."""
     value = member.get(name)
     return value if isinstance(value, int) else 0

@@ -111,6 +111,8 @@ class Health:
     versions: dict[str, str] = field(default_factory=dict)
     drains_on_request: bool = False
     """False for agents before release 0.4, which drain only once their instance is terminating."""
+    skips_crashed_queues: bool = False
+    """False for agents before release 0.5, which can wait for such queues forever."""
     failing_tasks: dict[str, str] = field(default_factory=dict)
     """The last error of each agent task that keeps failing. No reason to replace the node: a team may be the cause."""
     storage: str = "EFS"
@@ -121,6 +123,11 @@ class Health:
     probe: dict[str, str] = field(default_factory=dict)
     """`state` is `off`, `pending` (no result yet, or a failure that has not lasted), `passing` or `failing`. A failing
     probe adds the `function` that clients lack, and its `error`. Empty for agents before release 0.5."""
+
+    @property
+    def writes_promptly(self) -> bool:
+        """Whether the last write to the storage succeeded, and was too fast to cause elections."""
+        return self.write_ms is not None and self.write_ms <= SLOW_WRITE_MS
 
 
 @dataclass(frozen=True)

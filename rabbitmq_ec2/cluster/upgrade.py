@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from rabbitmq_ec2.cluster.broker import Broker
-from rabbitmq_ec2.cluster.health import named
+from rabbitmq_ec2.cluster.health import crashed_queues, named
 from rabbitmq_ec2.cluster.releases import numbers, series
 
 PROGRAMS = ("rabbitmq", "erlang")
@@ -97,9 +97,12 @@ def readiness_blockers(broker: Broker) -> Iterator[Blocker]:
 
 
 def _queues_on_old_machines(broker: Broker) -> str:
-    """The names of the queues on an outdated state machine version. Costs one request per queue."""
-    machines = []
-    for queue in broker.quorum_queues():
+    """The names of the queues on an outdated state machine version. Costs one request per queue.
+
+    A crashed queue cannot tell its version or move on, and the new series may be its fix.
+    """
+    machines, crashed = [], crashed_queues(broker.quorum_statuses())
+    for queue in (queue for queue in broker.quorum_queues() if (queue.vhost, queue.name) not in crashed):
         told = [member.get("Machine Version") for member in broker.quorum_status(queue.vhost, queue.name)]
         machines.append((queue.name, min((version for version in told if isinstance(version, int)), default=0)))
     release = series(str(broker.get("overview?disable_stats=true", dict)["rabbitmq_version"]))

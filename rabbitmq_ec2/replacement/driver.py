@@ -7,12 +7,13 @@ from typing import Literal
 from botocore.exceptions import ClientError
 
 from rabbitmq_ec2.cluster.aws import AwsError, error_code
-from rabbitmq_ec2.cluster.clock import Clock
+from rabbitmq_ec2.cluster.clock import Clock, parse_stamp
 from rabbitmq_ec2.cluster.configuration import LAUNCH, TERMINATE
 from rabbitmq_ec2.cluster.lock import Lock, MaintenanceLock
-from rabbitmq_ec2.cluster.node_table import Table
+from rabbitmq_ec2.cluster.node_table import Item, Table
 from rabbitmq_ec2.replacement.decision import DOWN_SECONDS, Decision, NodeState, decide
-from rabbitmq_ec2.replacement.observation import LAUNCH_FAILED, Clients, Instance, Observation, observe
+from rabbitmq_ec2.replacement.observation import LAUNCH_FAILED, REPORT_LIFETIME, Clients, Instance, Observation, observe
+from rabbitmq_ec2.replacement.old_agents import StuckDrain
 
 POLL_SECONDS = 5.0
 """A round makes five calls to Auto Scaling and the load balancers, whose rate limits the whole account shares."""
@@ -41,6 +42,7 @@ class Driver:
         self._is_outdated, self._say, self._prepare, self._objection = is_outdated, say, prepare, objection
         self._down_since: dict[object, float] = {}
         self._terminated: set[str] = set()
+        self._stuck = StuckDrain(self._clock)
         self._request: MaintenanceLock | None = None
         self.nodes: Sequence[Observation] = ()
         self.states: Sequence[NodeState] = ()
@@ -70,6 +72,8 @@ class Driver:
         for node in nodes.values():
             self._release_stopped(node, lock)
         decision = decide(self.states, lock.holder_node if lock else None, leave)
+        if decision.action != "drain":
+            self._stuck.reset()
         if decision.action == "repair":
             self._repair(nodes[decision.node])
             decision = Decision("repair", decision.node, f"{decision.node}: replacing it first: {decision.reason}")
@@ -135,9 +139,21 @@ class Driver:
             if node.drains_on_request:
                 report = self._table.get(f"departure/{node.name}") or {}
                 is_current = is_requested and report.get("instance_id") == instance.id
+                if self._is_stuck(node, report if is_current else {}) and request.accept_request():
+                    self._say(f"{node.name}: not waiting for crashed queues, unlike its agent: {report['detail']}")
                 return f"draining {instance.id}" + (f": {report['detail']}" if is_current else "")
         self._terminate(instance)
         return f"terminating {instance.id}"
+
+    def _is_stuck(self, node: Observation, report: Item) -> bool:
+        """Whether only crashed queues keep an old agent from accepting the drain request. Its peers are healthy."""
+        peers = [one for one in self.nodes if one is not node]
+        is_recent = report and self._clock.now() - parse_stamp(report["updated_at"]) < REPORT_LIFETIME
+        if node.skips_crashed_queues or not is_recent or not all(peer.writes_promptly for peer in peers):
+            self._stuck.reset()
+            return False
+        has_new_peer = any(peer.skips_crashed_queues for peer in peers)
+        return self._stuck.note(report["instance_id"], report["detail"], has_new_peer=has_new_peer)
 
     def _release_stopped(self, node: Observation, lock: Lock | None) -> None:
         """A terminating instance without a broker would wait for the lock, which a peer may hold until it is back."""

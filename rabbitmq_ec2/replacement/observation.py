@@ -14,6 +14,7 @@ from rabbitmq_ec2.cluster.node_table import Table, record
 from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.cluster.releases import FIRST_WITH_READINESS_CHECK, numbers
 from rabbitmq_ec2.cluster.report import Health, Report
+from rabbitmq_ec2.replacement.old_agents import NO_LEADER
 from rabbitmq_ec2.replacement.templates import Template
 
 if TYPE_CHECKING:
@@ -61,6 +62,8 @@ class Observation:
     drains_on_request: bool
     rabbitmq: str
     """The newest RabbitMQ version known to have opened its data; empty if none is known."""
+    skips_crashed_queues: bool = False
+    writes_promptly: bool = False
 
 
 def observe(aws: Clients, table: Table, names: Sequence[str], now: datetime) -> list[Observation]:
@@ -108,7 +111,7 @@ def _observe(
         problem = _launch_failure(aws, name) or "waiting for an instance"
     elif (boot := _report(table, f"boot/{name}", instance)) is None:
         problem = f"{instance.id} is {instance.lifecycle_state} and has not reported"
-    elif boot.state != "ready":
+    elif boot.state != "ready" and not _waits_for_crashed_queue(table, name, instance, boot, health):
         failure = boot if boot.state == "failed" else _stalled(table, name, instance, boot)
         shown, has_failed = failure or boot, failure is not None
         problem = ": ".join(filter(None, (shown.step, shown.detail))) or shown.state
@@ -117,7 +120,10 @@ def _observe(
         problem = _problem_after_boot(instance, ownership, health, targets)
     rabbitmq = last.versions.get("rabbitmq", "") if last else ""
     drains = health is not None and health.drains_on_request
-    return Observation(name, Template.of(group), instance, terminating, problem, has_failed, drains, rabbitmq)
+    skips, writes = (health.skips_crashed_queues, health.writes_promptly) if health else (False, False)
+    return Observation(
+        name, Template.of(group), instance, terminating, problem, has_failed, drains, rabbitmq, skips, writes
+    )
 
 
 def _report(table: Table, identifier: str, instance: Instance) -> Report | None:
@@ -130,6 +136,14 @@ def _stalled(table: Table, name: str, instance: Instance, boot: Report) -> Repor
     stalled = _report(table, f"stalled/{name}", instance)
     passed = {"ready", *(step["name"] for step in boot.steps if step["state"] == "done")}
     return stalled if stalled and stalled.step not in passed else None
+
+
+def _waits_for_crashed_queue(table: Table, name: str, instance: Instance, boot: Report, health: Health | None) -> bool:
+    """Whether an old agent's boot serves clients, and after 25 minutes still waits for a queue without a leader."""
+    if health is None or health.skips_crashed_queues or boot.step != "ready" or not NO_LEADER.fullmatch(boot.detail):
+        return False
+    stalled = _report(table, f"stalled/{name}", instance)
+    return stalled is not None and stalled.step == "ready"
 
 
 def _problem_after_boot(

@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 
 from rabbitmq_ec2.cluster.errors import NotYet
-from rabbitmq_ec2.cluster.health import CatchUp, crashed_queues, missing_nodes, named
+from rabbitmq_ec2.cluster.health import CatchUp, missing_nodes, named
+from rabbitmq_ec2.node.drain.broken_queues import BrokenQueues
 from rabbitmq_ec2.node.host import Host
 
 COMMAND_SECONDS = 20
@@ -16,6 +17,7 @@ class Quorum:
 
     def __init__(self, host: Host) -> None:
         self._host, self._catch_up = host, CatchUp(without=host.member)
+        self._broken = BrokenQueues(host, host.peers)
 
     def missing(self) -> str | None:
         """None if the node may leave, else why not. RabbitMQ's own check, of queues, streams and Khepri, comes last: it
@@ -23,8 +25,11 @@ class Quorum:
         """
         try:
             broker = self._host.broker("administrator")
-            reason = missing_nodes(self._host.cluster.node_names, broker.running_nodes())
-            reason = reason or self._catch_up.behind(broker, broker.quorum_queues())
+            if reason := missing_nodes(self._host.cluster.node_names, broker.running_nodes()):
+                return reason
+            queues, statuses = broker.quorum_queues(), broker.quorum_statuses()
+            broken = self._broken.update(statuses)
+            reason = self._catch_up.behind(broker, [q for q in queues if (q.vhost, q.name) not in broken], statuses)
         except NotYet as error:
             return str(error)
         if reason:
@@ -38,7 +43,7 @@ class Quorum:
                 # Waiting for a stream that was declared with too few replicas would let one team block every update.
                 size, streams = len(self._host.cluster.node_names), broker.replicated_queues()[1]
                 short = {(stream.vhost, stream.name) for stream in streams if 0 < len(stream.members) < size}
-                short |= crashed_queues(broker.quorum_statuses())
+                short |= broken
                 names = sorted(item["name"] for item in critical if (item["virtual_host"], item["name"]) not in short)
                 return f"without this node, these would lose their majority: {named(names)}" if names else None
         return f"await_online_quorum_plus_one: {result.output[-200:] or 'no answer'}"

@@ -6,8 +6,9 @@ from collections.abc import Sequence
 
 from rabbitmq_ec2.cluster.broker import Broker, QuorumQueue
 from rabbitmq_ec2.cluster.errors import Unreachable
-from rabbitmq_ec2.cluster.health import CatchUp, incomplete_queues, missing_nodes, missing_votes, short_of_members
+from rabbitmq_ec2.cluster.health import CatchUp, incomplete_queues, missing_nodes, missing_votes
 from rabbitmq_ec2.cluster.journal import log
+from rabbitmq_ec2.node.drain.broken_queues import BrokenQueues
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.steps.attempt import Attempt
 from rabbitmq_ec2.node.steps.feature_flags import save_feature_flags
@@ -57,6 +58,7 @@ class ClusterHealth:
     def __init__(self, host: Host) -> None:
         self._host, self._catch_up, self._grown_at = host, CatchUp(), float("-inf")
         self._nodes = host.cluster.node_names
+        self._broken = BrokenQueues(host, [host.node])  # a peer's fault holds back the drains that rely on it
         self._broker = host.broker("administrator")  # only an administrator sees the queues of every virtual host
 
     def missing_nodes(self) -> str | None:
@@ -77,13 +79,14 @@ class ClusterHealth:
     def missing(self) -> str | None:
         """None once all is well with the queues, too. Gives queues that lack a member theirs on the way."""
         try:
-            queues = self._broker.quorum_queues()
-            short = short_of_members(self._broker, queues, len(self._nodes))
-            self._grow(short)
+            listed, statuses = self._broker.quorum_queues(), self._broker.quorum_statuses()
+            broken = self._broken.update(statuses)
+            queues = [queue for queue in listed if (queue.vhost, queue.name) not in broken]
+            self._grow(queues)
             return (
                 self.missing_nodes()
-                or incomplete_queues(short, len(self._nodes))
-                or self._catch_up.behind(self._broker, queues)
+                or incomplete_queues(queues, len(self._nodes))
+                or self._catch_up.behind(self._broker, queues, statuses)
             )
         except Unreachable as error:
             return str(error)

@@ -18,7 +18,6 @@ from rabbitmq_ec2.node.drain.turn import Turn
 from rabbitmq_ec2.node.host import DEAD_STORAGE_SECONDS, Host
 from rabbitmq_ec2.node.machine import mount
 from rabbitmq_ec2.node.machine.services import BOOT, CONSUL, MOUNT, RABBITMQ, STOP_LIMIT_SECONDS
-from rabbitmq_ec2.node.steps.ready import ClusterHealth
 from tests.unit.node.fakes import BEGIN, THROTTLED
 from tests.unit.node.world import ME, NODE, PEERS, World, set_mounted
 
@@ -388,20 +387,6 @@ def test_what_needs_the_node_is_named_but_an_unreplicated_stream_blocks_no_updat
     scene.world.loopback.on("GET /api/queues", [stream] if kind == "rabbit_stream_queue" else [])
     reason = "without this node, these would lose their majority: log"
     assert Quorum(scene.host).missing() == (reason if waits else None)
-
-
-@pytest.mark.parametrize(
-    ("stopped", "others", "waits"), [(2, ["leader"], False), (1, ["leader"], True), (2, ["noproc"], True)]
-)
-def test_a_queue_that_has_crashed_by_itself_holds_up_neither_a_drain_nor_a_boot(scene, stopped, others, waits):
-    states = {"doomed": ["noproc"] * stopped + ["pre_vote"] * (3 - stopped), "other": others, "third": ["leader"]}
-    statuses = [{"vhost": "/", "name": q, "members": [{"Raft State": s} for s in its]} for q, its in states.items()]
-    critical = {"queues": [{"name": "doomed", "virtual_host": "/", "type": "rabbit_quorum_queue"}]}
-    scene.world.programs.on(*CHECK, code=70)
-    scene.world.loopback.on("GET /api/health/checks/node-is-quorum-critical", critical, status=503)
-    scene.world.loopback.on("GET /api/quorum-status", statuses)
-    scene.world.loopback.on("GET /api/queues", [{"name": "doomed", "vhost": "/", "type": "quorum"}])
-    assert [bool(check(scene.host).missing()) for check in (Quorum, ClusterHealth)] == [waits, waits]
 
 
 def test_a_node_is_missed_while_a_peers_members_catch_up_and_its_own_do_not_matter(scene: Scene) -> None:

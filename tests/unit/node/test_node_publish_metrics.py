@@ -237,10 +237,10 @@ def test_a_node_judges_only_the_leaders_that_it_has(world: World, publish: Publi
     assert sent(world)[names.WITHOUT_LEADER] == 0
 
 
-@pytest.mark.parametrize(("vhosts", "crashed"), [(["/"], 1), (["/", "shop"], 0)])
-def test_a_crashed_queue_is_no_outage_unless_several_teams_have_one(world, publish, vhosts, crashed):
-    statuses = [{"vhost": vhost, "name": "orders", "members": [{"Raft State": "noproc"}]} for vhost in vhosts]
-    statuses += [{"vhost": "/", "name": name, "members": [{"Raft State": "leader"}]} for name in "abc"]
+@pytest.mark.parametrize(("others", "crashed"), [("leader", 1), ("noproc", 0)])
+def test_a_crashed_queue_is_no_outage_unless_no_queue_works_on_its_node(world, publish, others, crashed):
+    statuses = [{"vhost": "/", "name": "orders", "members": [{"Raft State": "noproc"}]}]
+    statuses += [{"vhost": "/", "name": name, "members": [{"Raft State": others}]} for name in "abc"]
     world.loopback.on("GET /api/quorum-status", statuses)
     for check in (WITHOUT_LEADER, WITHOUT_MEMBER):
         world.loopback.on(f"GET /api/{check}", failed("orders"), status=503)

@@ -126,7 +126,7 @@ def test_after_a_node_was_away_leaders_are_looked_at_at_once(cluster: Cluster) -
 def test_a_crashed_queue_stops_no_rebalancing(world: World) -> None:
     cluster = Cluster(world)
     statuses = [{"vhost": "/", "name": one["name"], "members": cluster.status} for one in cluster.queues]
-    statuses.append({"vhost": "/", "name": "doomed", "members": [{"Raft State": "noproc"}]})
+    statuses.append({"vhost": "/", "name": "doomed", "members": [{"Node Name": NAMES[0], "Raft State": "noproc"}]})
     world.loopback.on("GET /api/quorum-status", statuses)
     cluster.queues.append(queue("doomed", ""))
     cluster.pass_time(4 * STEADY_SECONDS)

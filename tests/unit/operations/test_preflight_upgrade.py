@@ -32,6 +32,7 @@ class Running:
         self.api.on(
             "GET /api/feature-flags", [self.flag("rabbitmq_4.2.0"), self.flag("next", stability="experimental")]
         )
+        self.api.on("GET /api/quorum-status", status=404)
         self.queues(orders=7, bills=7)
 
     def _request(self, method: str, path: str, **more: Any) -> Any:

@@ -57,6 +57,9 @@ class Model(ManualClock):
         self.paused_until = dict.fromkeys(NAMES, 0)
         self.throttled_until = self.stale_until = 0
         self.crashes = 0
+        self.queue_reason = lambda: None
+        """What the agents of release 0.4, which the content `old` has, wait for. Newer agents wait for no queue."""
+        self.write_ms = dict.fromkeys(NAMES, 3)
         self.status, self.is_dead = "UPDATE_COMPLETE", False
         self.breaches, self.stopped = [], []
         self.autoscaling = self.load_balancing = self.ec2 = self.cloudformation = self
@@ -204,6 +207,7 @@ class Model(ManualClock):
         if machine.runs and (is_first or self.passed % 30 == 0):
             versions = {"rabbitmq": self.rabbitmq[content]} if self._answers(machine) else {}
             health = {"instance_id": machine.id, "updated_at": self.stamp(), "versions": versions}
+            health |= {"write_ms": self.write_ms[machine.node], "skips_crashed_queues": content != "old"}
             self._write(f"health/{machine.node}", **health, drains_on_request=not is_old)
         if machine.state == "Terminating:Wait":
             is_late = self.passed > machine.terminating_since + 3300
@@ -231,11 +235,17 @@ class Model(ManualClock):
             cluster=SimpleNamespace(deregistration_wait_seconds=60),
             run=lambda *_, **__: Result(0, ""),
             member="",
+            peers=[],
         )
         request = DrainRequest(host)
         request._is_out_of_service = lambda: False  # the model has no partitions
-        request._quorum = SimpleNamespace(missing=lambda: None if len(self.running) == 3 else "a node is missing")
+        request._quorum = SimpleNamespace(missing=lambda: self._quorum_missing(machine))
         return request
+
+    def _quorum_missing(self, machine):
+        if len(self.running) < 3:
+            return "a node is missing"
+        return self.queue_reason() if self.contents[machine.version] == "old" else None
 
     def _check(self, machine, what, grace):
         """`grace`: how long ago a peer may have failed. Nobody outside the cluster can know that at once."""
