@@ -12,7 +12,7 @@ export() ->
     Sections = [{vhosts, rabbit_definitions:list_vhosts()},
                 {users, rabbit_definitions:list_users()},
                 {exchanges, [exchange(X) || X <- rabbit_exchange:list(), (X#exchange.name)#resource.name =/= <<>>]},
-                {queues, [queue(Q) || Q <- rabbit_amqqueue:list(), amqqueue:get_exclusive_owner(Q) =:= none]},
+                {queues, [queue(Q) || Q <- rabbit_amqqueue:list_durable(), amqqueue:get_exclusive_owner(Q) =:= none]},
                 {bindings, [binding(B) || B <- rabbit_binding:list_explicit()]},
                 {policies, rabbit_definitions:list_policies()},
                 {parameters, rabbit_definitions:list_runtime_parameters()},

@@ -57,9 +57,10 @@ count(Q) ->
     counters:get(Count, 1).
 
 rounds(Round, Copied, Sink) ->
-    First = sweep(logs(rabbit_amqqueue:list()), live, Sink),
+    %% list/0 would silently leave out the classic queues of a node that was shut down.
+    First = sweep(logs(rabbit_amqqueue:list_durable()), live, Sink),
     [report_held_back(QName, Sink) || Round =:= 1, {QName, none} := {_, [_ | _]} <- First],
-    Second = sweep(logs(rabbit_amqqueue:list()), last, Sink),
+    Second = sweep(logs(rabbit_amqqueue:list_durable()), last, Sink),
     map_size(Second) =:= 0 andalso get_keys(unreadable) =/= [] andalso throw({failed, "no queue can be read", []}),
     %% Delayed messages first: they are then also restored first, and are less likely to be late.
     {Delayed, Others} = lists:partition(fun({QName, _}) -> delayed_exchange_broker:is_delay_queue(QName) end,
@@ -111,8 +112,12 @@ ask({QName, Priority}, Request, Sink) ->
     case rabbit_amqqueue:lookup(QName) of
         {ok, Q} ->
             Node = message_backup_reader:node_of(Q),
-            {Pid, _} = spawn_monitor(Node, message_backup_reader, run, [Q, Priority, Request, self()]),
-            try await(Pid, 0, Sink) after exit(Pid, kill) end;
+            case lists:member(Node, [node() | nodes()]) of
+                true ->
+                    {Pid, _} = spawn_monitor(Node, message_backup_reader, run, [Q, Priority, Request, self()]),
+                    try await(Pid, 0, Sink) after exit(Pid, kill) end;
+                false -> failed(noconnection, Sink) % each attempt to connect to a lost node takes seconds
+            end;
         _ -> deleted
     end.
 

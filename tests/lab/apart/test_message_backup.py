@@ -269,6 +269,28 @@ def test_a_queue_that_does_not_run_is_reported_and_the_rest_is_saved(team):
     assert [(one.name, one.is_missing) for one in backup.manifest.findings] == [("stopped", True)]
 
 
+def test_a_classic_queue_of_a_node_that_was_shut_down_keeps_its_definition_and_is_reported(team):
+    with team.channel() as channel:
+        for name, kind in (("away", "classic"), ("here", "quorum")):
+            channel.queue_declare(name, durable=True, arguments={"x-queue-type": kind})
+            publish(channel, name, [b"m"])
+    is_listed = team.brokers.evaluate(f"""{team.lookup("away")}, persistent_term:put(away, Q),
+        Pid = binary_to_term(<<131, 88, 119, 12, "b9@localhost", 1:32, 0:32, 1:32>>),
+        Away = amqqueue:set_state(amqqueue:set_pid(Q, Pid), stopped),
+        rabbit_amqqueue:update(amqqueue:get_name(Q), fun(_) -> Away end),
+        lists:member(amqqueue:get_name(Q), [amqqueue:get_name(One) || One <- rabbit_amqqueue:list()]).""")
+    try:
+        backup = team.back_up()
+    finally:
+        team.brokers.evaluate(
+            "Q = persistent_term:get(away), rabbit_amqqueue:update(amqqueue:get_name(Q), fun(_) -> Q end)."
+        )
+    assert is_listed == "false"
+    assert backup.manifest.counts == {(team.vhost, "here"): 1}
+    assert [(one.name, one.is_missing) for one in backup.manifest.findings] == [("away", True)]
+    assert "away" in [one["name"] for one in backup.definitions()["queues"]]
+
+
 def test_held_back_dead_letters_are_counted(team):
     arguments = {
         "x-dead-letter-exchange": "nowhere",
