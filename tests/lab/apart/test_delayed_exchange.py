@@ -405,23 +405,27 @@ def test_the_management_api_tells_how_many_wait(broker: Brokers, channel: Blocki
 # -- Failures of the plugin itself. Of nodes: test_delayed_losses.py -------------------------------------------------
 
 
+WORKER = """
+Name = rabbit_misc:r(<<"/">>, queue, <<"amq.delayed.{name}">>),
+Worker = fun() -> [Pid || {{N, Pid}} <- maps:to_list(gen_server:call(delayed_exchange_manager, workers)),
+                          N =:= Name, is_pid(Pid), is_process_alive(Pid)] end,
+Running = fun Wait() -> case Worker() of [Pid] -> Pid; [] -> timer:sleep(50), Wait() end end,
+"""
+"""An exchange has no worker during the pause that follows a crash."""
+
+
 def test_a_worker_that_crashes_is_replaced_and_loses_nothing(
     broker: Brokers, channel: BlockingChannel, name: str
 ) -> None:
     declare(channel, name)
     for delay in (500, 1500, 2500, 6000):
         publish(channel, name, str(delay), delay)
-    for _ in range(3):
-        broker.evaluate("[exit(P, kill) || P <- maps:values(gen_server:call(delayed_exchange_manager, workers))].")
+    broker.evaluate(WORKER.format(name=name) + "[exit(Running(), kill) || _ <- [1, 2, 3]].")
     assert sorted(set(bodies(channel, name, 4))) == ["1500", "2500", "500", "6000"]
 
 
 FAILING = """
-Name = rabbit_misc:r(<<"/">>, queue, <<"amq.delayed.{name}">>),
-[begin
-     [{failure} || {{N, Pid}} <- maps:to_list(gen_server:call(delayed_exchange_manager, workers)), N =:= Name],
-     timer:sleep(100)
- end || _ <- lists:seq(1, 80)].
+[begin [{failure} || Pid <- Worker()], timer:sleep(100) end || _ <- lists:seq(1, 80)].
 """
 
 
@@ -431,9 +435,9 @@ def test_messages_that_nobody_delivers_count_as_late(
 ) -> None:
     declare(channel, name)
     publish(channel, name, "x", 1000)
-    broker.evaluate(FAILING.format(name=name, failure=failure))
+    broker.evaluate((WORKER + FAILING).format(name=name, failure=failure))
     assert broker.api("GET", f"exchanges/%2F/{quoted(name)}")["delayed_late_ms"] > 6000
-    broker.evaluate("[sys:resume(Pid) || Pid <- maps:values(gen_server:call(delayed_exchange_manager, workers))].")
+    broker.evaluate(WORKER.format(name=name) + "sys:resume(Running()).")
     assert bodies(channel, name, 1) == ["x"]
 
 
