@@ -2,7 +2,7 @@
 -module(safeguard_supervisors).
 -behaviour(supervisor2).
 -export([replace/0, restore/0, init/1]).
--export([publish/6, start_link/1, child_spec/2]).
+-export([publish/6, start_link/1, child_spec/2, delete_child_for_vhost/2]).
 -calls([{rabbit_fifo_dlx_sup, start_link, 0}]).
 
 -rabbit_boot_step({?MODULE, [{description, "a supervisor of dead-letter workers that outlives their crashes"},
@@ -11,7 +11,8 @@
                              {requires, [rabbit_fifo_dlx_sup, safeguard_code]},
                              {enables, core_initialized}]}).
 
--guards([{rabbit_dead_letter, publish, 5}, {rabbit_mqtt_retainer_sup, start_link, 0}, {rabbit_mqtt_retainer_sup, child_spec, 1}]).
+-guards([{rabbit_dead_letter, publish, 5}, {rabbit_mqtt_retainer_sup, start_link, 0}, {rabbit_mqtt_retainer_sup, child_spec, 1},
+         {rabbit_mqtt_retainer_sup, delete_child_for_vhost, 1}]).
 
 -define(DEAD_LETTERS, rabbit_fifo_dlx_sup).
 %% Seconds for which a child pauses after too many crashes, instead of ending its supervisor.
@@ -62,3 +63,7 @@ publish(Publish, Msg, Reason, Exchange, Key, QName) ->
 %% Each virtual host has a store. Six crashes in 5 s would end their supervisor, and with it all MQTT connections.
 start_link(_) -> supervisor2:start_link({local, rabbit_mqtt_retainer_sup}, rabbit_mqtt_retainer_sup, []).
 child_spec(Spec, VHost) -> (Spec(VHost))#{restart => {permanent, ?PAUSE}}.
+
+%% A node has no store for a virtual host that another node created, until an MQTT client connects. The caller is the
+%% event handler that also closes MQTT connections for maintenance.
+delete_child_for_vhost(Delete, VHost) -> try Delete(VHost) catch error:{badmatch, {error, not_found}} -> ok end.

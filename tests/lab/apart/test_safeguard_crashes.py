@@ -30,14 +30,13 @@ Holds = fun(_) -> (catch (%s)) =:= true orelse timer:sleep(100) =/= ok end,
 lists:any(Holds, lists:seq(1, 10 * %d)).
 """
 
-CONSUME_FOREVER = """
-Queue = monitor(process, '%2F_payments'),
-Consumer = {<<"forever">>, spawn(timer, sleep, [600000])},
-Checkout = rabbit_fifo:make_checkout(Consumer, {auto, {simple_prefetch, 1}}, #{timeout => 1 bsl 63 - 1}),
-ra:pipeline_command({'%2F_payments', node()}, Checkout),
-receive {'DOWN', Queue, _, _, _} -> crashed after 20000 -> survived end.
+ENQUEUE_FOREVER = """
+Content = rabbit_basic:build_content(rabbit_basic:properties([]), <<"kept">>),
+{ok, Message} = mc_amqpl:message(rabbit_misc:r(<<"/">>, exchange, <<>>), <<"payments">>, Content),
+Enqueue = quorum_compat_queue:make({enqueue, mc:prepare(store, mc:set_ttl(1 bsl 62, Message))}),
+catch ra:process_command({'%2F_payments', node()}, Enqueue).
 """
-"""What `basic.consume` with `x-consumer-timeout` writes to the log. A client could not close its channel afterward."""
+"""What a `message-ttl` policy of "never" writes to the log. A client could not close its channel afterward."""
 
 DEAD_LETTER_WORKERS = "[Worker || {_, Worker, _, _} <- supervisor:which_children(rabbit_fifo_dlx_sup)]"
 
@@ -185,6 +184,18 @@ def test_one_virtual_hosts_retained_messages_cannot_end_mqtt_and_a_stopped_plugi
         assert broker.evaluate(shared) != before
 
 
+def test_a_virtual_host_can_be_deleted_on_a_node_that_has_no_retained_messages_for_it(tmp_path):
+    image = ensure_image(cache_directory(), DEBIAN)
+    with plain_brokers(image, tmp_path, count=1, cluster=22, plugins=[NAME, "rabbitmq_mqtt"]) as broker:
+        handles = "lists:member(rabbit_mqtt_internal_event_handler, gen_event:which_handlers(rabbit_event))"
+        await_true(broker, handles)
+        broker.api("PUT", "vhosts/elsewhere", {})
+        # Only the node that creates a virtual host starts its store.
+        await_true(broker, 'rabbit_mqtt_retainer_sup:delete_child_for_vhost(<<"elsewhere">>) =:= ok')
+        delete = 'ok = rabbit_vhost:delete(<<"elsewhere">>, <<"guest">>)'
+        assert broker.evaluate(f"{delete}, {handles}.") == "true"
+
+
 @pytest.mark.expects_crash("%2F_payments", "ra_server_sup", "rabbit_fifo_dlx_worker")
 def test_a_queue_that_crashed_without_the_safeguards_returns_with_its_messages(tmp_path):
     with plain_brokers(ensure_image(cache_directory(), DEBIAN), tmp_path, count=1, cluster=22) as broker:
@@ -197,9 +208,10 @@ def test_a_queue_that_crashed_without_the_safeguards_returns_with_its_messages(t
 
         with broker.channel() as channel:
             channel.queue_declare("payments", durable=True)
-            channel.basic_publish("", "payments", b"kept")
-        restart(["safeguards", "failover"])
-        assert broker.evaluate(CONSUME_FOREVER) == "crashed"
+        for expression in (ENQUEUE_FOREVER, "ok."):  # a restart alone does not help
+            restart(["safeguards", "failover"])
+            broker.evaluate(expression)
+            await_true(broker, "whereis('%2F_payments') =:= undefined")
         restart([])
         with broker.channel() as channel:
             assert take(channel, "payments") == b"kept"
