@@ -19,6 +19,9 @@ pytestmark = [pytest.mark.lab, pytest.mark.drill]
 NAME, PORT, RELEASE = "crashed", 4621, "b0769b4"
 QUEUES = [(vhost, name) for vhost in ("shipping", "billing") for name in ("orders", "payments")]
 MESSAGES = 50
+NEVER = 2**63 - 1
+TTL_POLICY = {"pattern": "^payments$", "priority": 100, "definition": {"message-ttl": NEVER}}
+"""A restart hides the crash on a consumer's timeout for the first 30 minutes of a queue's life, but not this one."""
 CALLERS = (r"basic\.cancel.*case_clause", r"rabbit_fifo_dlx_worker.*exit: \{error,ra_command_failed\}")
 """The crashes of a crashed queue's channels and dead-letter workers."""
 
@@ -48,14 +51,21 @@ def fill_and_crash(lab):
     for vhost in dict(QUEUES):
         broker.change("PUT", f"vhosts/{vhost}", {"default_queue_type": "quorum"}, timeout=60)
     wait_until(lambda: all(broker.get(f"operator-policies/{vhost}") for vhost, _ in QUEUES), "no default policies")
-    for vhost, name in QUEUES:
+    for vhost in dict(QUEUES):
         with channel_in(lab, vhost) as channel:
-            publish(channel, name, MESSAGES)
-    for vhost, name in QUEUES:
+            publish(channel, "orders", MESSAGES)
+        with channel_in(lab, vhost) as channel:
+            publish(channel, "payments", 1)  # only the first message's TTL sets a timer, and this one has none
+        broker.change("PUT", f"policies/{vhost}/never", TTL_POLICY, timeout=60)
+        with channel_in(lab, vhost) as channel:
+            publish(channel, "payments", MESSAGES)
+    for vhost in dict(QUEUES):
         with channel_in(lab, vhost) as channel, contextlib.suppress(pika.exceptions.AMQPError):
             channel.basic_qos(prefetch_count=1)
-            channel.basic_consume(name, lambda *_: None, arguments={"x-consumer-timeout": 2**63 - 1})
+            channel.basic_consume("orders", lambda *_: None, arguments={"x-consumer-timeout": NEVER})
             channel.connection.sleep(3)
+        with channel_in(lab, vhost) as channel, contextlib.suppress(pika.exceptions.AMQPError):
+            channel.basic_get("payments", auto_ack=True)
 
     def stopped_in():
         statuses = {(one["vhost"], one["name"]): one["members"] for one in broker.get("quorum-status")}
