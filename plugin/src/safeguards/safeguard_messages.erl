@@ -1,14 +1,21 @@
 %% Makes every message that RabbitMQ has accepted readable and convertible. RabbitMQ converts a message for a stream or
 %% for a consumer of another protocol, long after it confirmed it, and a failure then crashes whichever process holds it.
 -module(safeguard_messages).
+-include_lib("rabbit_common/include/rabbit_framing.hrl").
 -include_lib("amqp10_common/include/amqp10_framing.hrl").
 -export([convert/4, x_header/3, from_091/3, infer_type/2, urn_string_to_uuid/2, get_property/3, init_from_stream/3,
-         ensure_content_decoded/2, encode_described/4, basic_get/6]).
+         ensure_content_decoded/2, encode_described/4, decode_annotations/2, decode_map/2, basic_get/6,
+         build_simple_method_frame/3]).
 
 -guards([{mc, convert, 3}, {mc, x_header, 2}, {mc_amqpl, from_091, 2}, {mc_util, infer_type, 1},
          {mc_util, urn_string_to_uuid, 1}, {mc_amqp, get_property, 2}, {mc_amqp, init_from_stream, 2},
          {rabbit_binary_parser, ensure_content_decoded, 1}, {amqp10_framing, encode_described, 3},
-         {rabbit_mgmt_wm_queue_get, basic_get, 5}]).
+         {amqp10_framing, decode_annotations, 1}, {amqp10_framing, decode_map, 1},
+         {rabbit_mgmt_wm_queue_get, basic_get, 5}, {rabbit_binary_generator, build_simple_method_frame, 2}]).
+
+%% Bytes: the longest name in an AMQP 0-9-1 method, and the longest string in MQTT.
+-define(SHORT_STRING, 255).
+-define(MQTT_STRING, 65535).
 
 %% If the message does not convert, its fields that do not are turned into text or left out. The stored one is unchanged.
 convert(_, Protocol, {mc, Protocol, _, _} = Msg, _) -> Msg;
@@ -17,10 +24,31 @@ convert(Convert, Protocol, Msg, Env) ->
     try Checked(Msg) catch _:_ -> safeguard_fields:salvage(Checked, Msg) end.
 
 %% Some conversions succeed with values that only the connection's writer fails on.
+encodable(mc_mqtt, Msg) ->
+    true = fits_mqtt([Properties || #{} = Properties <- tuple_to_list(mc:protocol_state(Msg))]),
+    mc:set_annotation(rk, [cut(Key, ?MQTT_STRING) || Key <- mc:routing_keys(Msg)], Msg);
 encodable(Protocol, Msg) ->
     State = mc:protocol_state(Msg),
     Protocol =:= mc_amqpl andalso rabbit_binary_generator:ensure_content_encoded(State),
     Msg.
+
+fits_mqtt(#{} = Properties) -> fits_mqtt(maps:values(Properties));
+fits_mqtt({Name, Value}) -> fits_mqtt([Name, Value]);
+fits_mqtt(Values) when is_list(Values) -> lists:all(fun fits_mqtt/1, Values);
+fits_mqtt(Value) -> not is_binary(Value) orelse byte_size(Value) =< ?MQTT_STRING.
+
+%% Other protocols allow longer routing keys, and a stream's entry can claim any exchange.
+build_simple_method_frame(Build, Channel, #'basic.deliver'{exchange = Exchange, routing_key = Key} = Method) ->
+    Build(Channel, Method#'basic.deliver'{exchange = cut(Exchange, ?SHORT_STRING), routing_key = cut(Key, ?SHORT_STRING)});
+build_simple_method_frame(Build, Channel, #'basic.get_ok'{exchange = Exchange, routing_key = Key} = Method) ->
+    Build(Channel, Method#'basic.get_ok'{exchange = cut(Exchange, ?SHORT_STRING), routing_key = cut(Key, ?SHORT_STRING)});
+build_simple_method_frame(Build, Channel, Method) -> Build(Channel, Method).
+
+%% UTF-8 stays valid.
+cut(Text, Limit) when byte_size(Text) > Limit ->
+    Start = binary_part(Text, 0, Limit),
+    case unicode:characters_to_binary(Start) of {incomplete, Whole, _} -> Whole; _ -> Start end;
+cut(Text, _) -> Text.
 
 %% Only a string can be a filter value. A message with another type counts as having none.
 x_header(Read, <<"x-stream-filter-value">> = Name, Msg) ->
@@ -67,6 +95,14 @@ encode_described(Encode, Kind, Code, Section) ->
             {described, Descriptor, {map, [{Name, case Value of undefined -> null; _ -> Value end} || {Name, Value} <- Pairs]}};
         Described -> Described
     end.
+
+%% A described value is the application's. RabbitMQ takes it for one of AMQP's own records, which it cannot encode again.
+decode_annotations(Decode, Pairs) -> decode_map(Decode, Pairs).
+
+decode_map(Decode, Pairs) ->
+    lists:flatmap(fun({Name, {described, _, _} = Value}) -> [{Checked, Value} || {Checked, _} <- Decode([{Name, null}])];
+                     (Pair) -> Decode([Pair])
+                  end, Pairs).
 
 %% The HTTP API acknowledges the messages before it encodes them as JSON, which fails on bytes that are not UTF-8.
 basic_get(Get, Channel, Queue, Mode, Encoding, Truncate) ->

@@ -32,6 +32,15 @@ amqp091|property|content-type|latin-1|direct|fanout|classic|http
 amqp10|modified|x-opt-delivery-time|long {NEVER}|requeued|fanout|quorum|amqp10
 stream|entry|raw|latin-1|direct|fanout|stream|amqp091
 stream|annotation|x-cc|empty list|backup|fanout|stream|amqp091
+stream|annotation|x-exchange|text 256 bytes|direct|fanout|stream|amqp091
+stream|annotation|x-routing-key|text 256 bytes|direct|fanout|stream|amqp091
+stream|annotation|x-mine|described|backup|fanout|stream|amqp091
+amqp10|annotation|x-mine|described as a section|direct|fanout|classic|amqp10
+mqtt|routing-key|suffix|5000 bytes|direct|fanout|classic|amqp091
+amqp10|routing-key|suffix|beyond mqtt|direct|fanout|classic|mqtt
+amqp091|header|mine|text beyond mqtt|direct|fanout|classic|mqtt
+amqp10|header|priority|text 30|direct|headers|stream|stomp
+mqtt|property|response-topic|latin-1|rejected-at-least-once|topic|stream|amqp091
 amqp091|consumer|x-consumer-timeout|long {NEVER}|direct|headers|quorum|amqp091
 amqp091|queue|x-consumer-timeout|long {NEVER}|backup|headers|quorum|amqp091
 amqp091|queue|x-mine|mixed table|direct|headers|quorum|amqp091

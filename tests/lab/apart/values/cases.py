@@ -4,7 +4,18 @@ import random
 from dataclasses import astuple, dataclass
 
 from tests.lab.apart.values.amqp import Amqp091, Amqp10
-from tests.lab.apart.values.samples import AMQP091, AMQP10, JSON, OCTET, SHORT_TEXT, TEXT, UINT32, UINT64
+from tests.lab.apart.values.samples import (
+    AMQP091,
+    AMQP10,
+    JSON,
+    LONGER_KEYS,
+    OCTET,
+    ROUTING_KEYS,
+    SHORT_TEXT,
+    TEXT,
+    UINT32,
+    UINT64,
+)
 
 HEADERS = (
     *(
@@ -89,9 +100,16 @@ def _places():
     yield "mqtt", "property", ("message-expiry",), UINT32, None
     yield "mqtt", "user-property", ("mine", "CC", "x-delay", "x-stream-filter-value", "x-basic-expiration"), TEXT, None
     yield "stream", "entry", ("raw",), SHORT_TEXT, None
-    yield "stream", "annotation", ("x-mine", "x-cc", "x-routing-key", "x-basic-expiration"), AMQP10, None
+    yield "stream", "annotation", ("x-mine", "x-cc", "x-routing-key", "x-exchange", "x-basic-expiration"), AMQP10, None
     yield "http", "header", ("mine", "x-delay", "x-death", "CC", "x-stream-filter-value"), JSON, None
     yield "http", "property", ("expiration", "priority", "timestamp", "message_id", "delivery_mode"), JSON, None
+    for protocol, values in {
+        "amqp10": LONGER_KEYS,
+        "http": LONGER_KEYS,
+        "mqtt": ROUTING_KEYS,
+        "stomp": ROUTING_KEYS,
+    }.items():
+        yield protocol, "routing-key", ("suffix",), values, None
 
     for protocol, values in {"amqp091": AMQP091, "amqp10": AMQP10, "http": JSON, "definitions": JSON}.items():
         for queue in QUEUES:

@@ -40,7 +40,7 @@ class Route:
                 client.declare_exchange(self.source, "fanout", {})
                 client.declare_queue(self.source, self._source_arguments(queue))
                 client.bind(self.source, self.source, "", {})
-            client.bind_exchange(self.entry, "amq.topic", f"{self.name}-mqtt")
+            client.bind_exchange(self.entry, "amq.topic", f"{self.name}-mqtt.#")
 
     def _source_arguments(self, queue):
         if self.hop in ("backup", "default-dead-letters"):
@@ -63,14 +63,16 @@ class Route:
             section, delay = SHORT_DELAY[case.protocol]
             parts[section] = {"x-delay": delay, **parts.get(section, {})}
         key = {"mqtt": f"{self.name}-mqtt", "stream": self.target if self.hop == "direct" else self.source}
-        key = key.get(case.protocol, self.name)
+        key = topic = key.get(case.protocol, self.name)
+        if case.section == "routing-key":
+            key, topic = f"{key}.{case.value.encoded.decode()}", f"{key}/#"
         with ExitStack() as stack:
             reader = stack.enter_context(self.team.client(case.reader))
             if case.reader == "mqtt" and case.protocol != "mqtt":
                 helper = stack.enter_context(self.team.client("amqp091"))
                 helper.bind_exchange("amq.topic", self.name, "#")
                 stack.callback(helper.unbind_exchange, "amq.topic", self.name, "#")
-            reader.listen(key if case.reader == "mqtt" else self.target, {})
+            reader.listen(topic if case.reader == "mqtt" else self.target, {})
             with self.team.client(case.protocol) as publisher:
                 publisher.produce(self.entry, key, body, parts)
             with ExitStack() as later:

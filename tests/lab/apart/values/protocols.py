@@ -247,6 +247,10 @@ class Definitions(Http):
 
     def declare_queue(self, name, arguments):
         self.load("queues", name=name, durable=True, auto_delete=False, arguments=arguments)
+        try:
+            self.request("GET", f"queues/{self.team}/{name}?columns=name")
+        except RefusedError as error:
+            raise BrokenError("Definitions: the import declared nothing") from error
 
     def declare_exchange(self, name, kind, arguments):
         self.load("exchanges", name=name, type=kind, durable=True, auto_delete=False, arguments=arguments)

@@ -41,6 +41,7 @@ TEXTS = {
 LONGS = (-(2**63), -1, 0, 1, 30, HOUR, 2**32, CENTURIES, MICROSECONDS, 2**63 - 1)
 FLOATS = (-0.0, 30.5, float(HOUR), 3e38, math.inf, -math.inf, math.nan)
 DEEP = 100
+BEYOND_MQTT = "a" * 65536
 
 
 def _numbers(name, constructor, layout, numbers=None):
@@ -94,6 +95,7 @@ AMQP091 = {
             "true": b"t\1",
             "false": b"t\0",
             "void": b"V",
+            "text beyond mqtt": field(BEYOND_MQTT),
             "bytes": b"x" + sized(b"\0\xff"),
             "empty array": field([]),
             "empty table": field({}),
@@ -135,6 +137,8 @@ AMQP10 = {
             "symbol": symbol("word"),
             "long symbol": symbol("a" * 300),
             "described": described("example:type", "word"),
+            "described as a section": described(0x77, "word"),
+            "text beyond mqtt": typed(BEYOND_MQTT),
             "empty list": b"\x45",
             "empty map": typed({}),
             "empty array": array(b"\x71"),
@@ -168,6 +172,8 @@ JSON = {
 }
 
 SHORT_TEXT = {name: value for name, value in TEXT.items() if len(value.encoded) < 256}
+ROUTING_KEYS = {name: TEXT[name] for name in ("word", "255 bytes", "5000 bytes")}
+LONGER_KEYS = ROUTING_KEYS | {"beyond mqtt": Value(BEYOND_MQTT.encode())}
 OCTET = _numbers("octet", b"", "B", (0, 1, 2, 3, 10, 255))
 UINT32 = _numbers("uint", b"", "I", (0, 1, 2**31, 2**32 - 2, 2**32 - 1))
 UINT64 = _numbers("ulong", b"", "Q", (0, MICROSECONDS, 2**63 - 1, 2**64 - 1))

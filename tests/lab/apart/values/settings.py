@@ -39,7 +39,7 @@ def run(team, case):
         _declare(team, case, name)
         with suppress(RefusedError) if _is_limit(case) else already_accepted():
             if case.hop == "backup":
-                team.restore_definitions(name)
+                team.restore_definitions(name, may_be_reported=case.sample.startswith("deep"))
             _use(team, case, name)
             team.list_as_agent(LISTINGS[case.section])
             if (case.protocol, case.sample) != NOT_IN_JSON:

@@ -107,9 +107,11 @@ class Team:
         }
         self.operator.request("PUT", f"message-restore?vhost={self.name}&queue={queue}", request)
 
-    def restore_definitions(self, name):
-        """Back up, delete and restore the queue and the exchange of this name."""
+    def restore_definitions(self, name, may_be_reported):
+        """Back up, delete and restore the queue and the exchange of this name, unless the backup reports a gap."""
         saved = json.loads(self.operator.request("GET", "message-backup-definitions"))
+        if may_be_reported and any(name in finding["name"] for finding in saved["findings"]):
+            return
         for section in ("exchanges", "queues"):
             self.delete(section, name)
         for section in ("exchanges", "queues", "bindings"):

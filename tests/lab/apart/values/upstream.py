@@ -39,8 +39,28 @@ REFUSALS = (
     Refusal(r"amqp10\|modified\|mine\|", _INTERNAL + "settle_op_from_outcome"),
     # A user ID that is not binary.
     Refusal(r"amqp10\|property\|user-id\|(?!binary\|)", _INTERNAL + "case_clause"),
-    # A described type of the application's own.
-    Refusal(r"amqp10\|[^|]+\|[^|]+\|described\|", _INTERNAL + "record_for"),
+    # A described type of the application's own, where AMQP prescribes another type.
+    Refusal(r"amqp10\|(header|property)\|[^|]+\|described\|", _INTERNAL + "record_for"),
+    # A list of stream filters without any text.
+    Refusal(
+        r"amqp091\|consumer\|x-stream-filter\|(deep|mixed|empty) array\|",
+        "Amqp091: 541",
+        r"initial call: rabbit_channel:.*osiris_bloom,init_matcher",
+    ),
+    Refusal(
+        r"amqp10\|filter\|rabbitmq:stream-filter\|(deep|mixed|empty) list\|", _INTERNAL + "osiris_bloom,init_matcher"
+    ),
+    # An invalid `x-match` that the refusal cannot quote.
+    Refusal(r"amqp091\|binding\|x-match\|(array of text|mixed table|text latin-1|text emoji)\|", "Amqp091: 541"),
+    Refusal(r"amqp10\|binding\|x-match\|text format\|", _INTERNAL + "Invalid x-match"),
+    # A null among a binding's arguments.
+    Refusal(
+        r"http\|binding\|[^|]+\|(null|mixed list)\|",
+        r"Http: POST bindings/\S+ 500",
+        r"initial call: cowboy_stream_h:.*null_not_allowed",
+    ),
+    # A stream's size that is out of range: the import ignores the refusal.
+    Refusal(r"definitions\|queue\|x-stream-[\w-]+-bytes\|", "Definitions: the import declared nothing"),
     # In a declaration: a type that AMQP 0-9-1 lacks, or an unknown `x-delayed-type`.
     Refusal(r"amqp10\|(queue|exchange|binding)\|", _INTERNAL + r"function_clause.*\{mc_amqpl,\s*(to_091|unwrap),"),
     Refusal(r"amqp10\|exchange\|x-delayed-type\|", _INTERNAL + "precondition_failed"),
@@ -66,6 +86,11 @@ REFUSALS = (
         r"(http|definitions)\|[^|]+\|[^|]+\|text (latin-1|emoji)\|",
         r"Http: (PUT|POST) \S+ 500",
         r"initial call: cowboy_stream_h:.*thoas_encode.*:halt_response",
+    ),
+    Refusal(
+        r"stomp\|[^|]+\|[^|]+\|emoji\|",
+        "Stomp12: the connection is closed",
+        r"initial call: rabbit_stomp_reader:.*iolist_size.*PRECONDITION_FAILED.*rabbit_stomp_frame,serialize",
     ),
     # A property of more than 255 bytes.
     Refusal(
