@@ -213,6 +213,7 @@ def test_a_full_queue_never_acknowledges_an_mqtt_publish(broker, capped, version
         assert (answers[-1], answers.count(0)) == (refusal, depth(channel, queue))
 
 
+@pytest.mark.expects_crash("rabbit_stomp_reader.*basic.nack")  # RabbitMQ's STOMP plugin does not handle a nack
 def test_a_full_queue_closes_a_stomp_connection_without_a_receipt(broker, capped):
     with broker.channel(vhost=capped, user=capped) as channel, stomp(capped) as client:
         answers = [client.publish("/queue/full", LARGE).partition("\n")[0] for _ in range(6)]
