@@ -11,6 +11,7 @@ import pytest
 from messaging.sweep import WINDOW
 from rabbitmq_ec2.cluster.limits import operator_policies, policies, shields
 from rabbitmq_ec2.operations.clients.broker import broker_of
+from rabbitmq_ec2.settings.live_settings import declarations
 from tests.lab.amqp_client import consume, publish
 from tests.lab.deployed import PROJECT, Lab
 
@@ -27,14 +28,14 @@ def eventually(holds: Callable[[], bool], seconds: float, pause: float = 0.2) ->
 
 
 def test_a_new_virtual_host_has_its_limits_and_dead_letters_within_a_minute(lab: Lab) -> None:
-    broker, queues = broker_of(lab.deployment), lab.environment.queues
+    broker, queues = broker_of(lab.deployment), declarations(lab.environment).queues
     broker.change("PUT", "vhosts/new-team", {})
 
     def named(kind: str) -> set[str]:
         return {item["name"] for item in broker.get(kind, list) if item["vhost"] == "new-team"}
 
     eventually(lambda: named("policies") == {*policies(), *shields()}, 60)
-    assert named("operator-policies") == set(operator_policies(queues))  # type: ignore[arg-type]
+    assert named("operator-policies") == set(operator_policies(queues))
     assert broker.is_bound("new-team", "dead-letter", "dead-letter")
     broker.change("DELETE", "vhosts/new-team", None)
 
