@@ -48,8 +48,8 @@ versions:
     source: https://github.com/rabbitmq/erlang-rpm/releases/download/v{version}/erlang-{version}-1.el9.{arch}.rpm
     signing_key: rabbitmq
   consul:
-    # 1.16, the last MPL series, has had no security fixes since 2024; 1.22 fixes CVE-2025-11374 and CVE-2025-11375.
-    # The Business Source License (1.17+) permits internal use. 2.0 changes behavior and is untested. The zip avoids
+    # The community edition of 1.22 gets no more security fixes: they appear only in 2.0 and later, which is accepted
+    # but untested. See docs/upgrades.md#consul. The Business Source License (1.17+) permits internal use. The zip avoids
     # the RPM's conflicting unit and sample configuration. Each version and architecture has its own checksum:
     # https://releases.hashicorp.com/consul/1.22.7/consul_1.22.7_SHA256SUMS
     version: 1.22.7

@@ -2,6 +2,7 @@
 
 import json
 import sys
+from datetime import date
 from pathlib import Path
 from typing import Annotated
 
@@ -11,6 +12,7 @@ from rabbitmq_ec2.settings.checked_file import find
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import EnvironmentErrors, Finding
 from rabbitmq_ec2.settings.load import load_environment, warnings
+from rabbitmq_ec2.settings.support import support_warnings
 
 app = typer.Typer(add_completion=False, help="Check environment files, or print their JSON Schema.")
 
@@ -51,6 +53,8 @@ def check(
             print(f"{find(name, folder)}: valid")
             for field, warning in warnings(environment).items():
                 print(f"warning: {name}: {field}: {warning}", file=sys.stderr)
+            for warning in support_warnings([environment.versions.rabbitmq.version], date.today()):
+                print(f"warning: {name}: versions.rabbitmq.version: {warning}", file=sys.stderr)
     if findings:
         print(EnvironmentErrors(findings), file=sys.stderr)
         raise typer.Exit(2)

@@ -20,6 +20,7 @@ from rabbitmq_ec2.operations.status.screen import status_screen, summary, summar
 from rabbitmq_ec2.operations.status.survey import survey
 from rabbitmq_ec2.operations.status.teams import TeamUse, team_status, team_table
 from rabbitmq_ec2.operations.status.unlistable import unlistable_warnings
+from rabbitmq_ec2.settings.support import support_warnings
 
 
 @reported
@@ -31,6 +32,8 @@ def status(env: Env = "local", as_json: Json = False) -> None:
     deployed, installed = deployment.parameters().get("version"), installation.version()
     if is_older(installed, deployed or ""):
         warnings.append(f"rabbitmq-ec2 {installed} is older than the cluster's {deployed}: update it before deploying")
+    running = [version for told in seen.current_health().values() if (version := told.versions.get("rabbitmq"))]
+    warnings += support_warnings(running, seen.at.date())
     connections: dict[str, int] = {}
     teams: list[TeamUse] = []
     if seen.broker:

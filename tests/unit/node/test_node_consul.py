@@ -61,7 +61,7 @@ def test_what_differs_stands_in_no_static_file(world: World) -> None:
 
 @pytest.mark.parametrize(
     ("version", "store"),
-    [("1.8.7", None), ("1.14.11", None), ("1.15.0", {"backend": "boltdb"}), ("1.22.7", {"backend": "boltdb"})],
+    [("1.8.7", None), ("1.14.11", None), *((one, {"backend": "boltdb"}) for one in ("1.15.0", "1.22.7", "2.0.4"))],
 )
 def test_raft_keeps_its_log_as_in_the_lab_wherever_consul_lets_one_choose(
     version: str, store: object, world: World

@@ -236,4 +236,5 @@ def test_the_command_line_checks_a_file_by_its_path(tmp_path: Path) -> None:
 
 def test_the_command_line_is_content_with_the_repository() -> None:
     result = run("check", "local", "development", "staging", "production")
-    assert (result.returncode, result.stderr) == (0, "")
+    assert result.returncode == 0
+    assert [line for line in result.stderr.splitlines() if "community support" not in line] == []  # depends on the date

@@ -192,6 +192,7 @@ def test_a_wrong_profile_is_refused(tmp_path: Path, name: str, changes: Changes,
         ),
         pytest.param("production", ARCHIVED, id="the archived plugin, for who must have it"),
         pytest.param("production", {RABBITMQ: "4.3.2", ERLANG: "26.2"}, id="4.3.2 still started on Erlang 26.2"),
+        pytest.param("production", {"versions.consul.version": "2.0.4", CONSUL_SHA256: "a" * 64}, id="Consul 2.0"),
         pytest.param("local", {ERLANG: "30.0"}, id="what a distribution builds its RabbitMQ for"),
         pytest.param(
             "production",

@@ -1,0 +1,38 @@
+"""When RabbitMQ's release series stop getting fixes."""
+
+import re
+from collections.abc import Iterable
+from datetime import date, timedelta
+
+from rabbitmq_ec2.cluster.releases import series
+
+SUPPORT_ENDS: dict[tuple[int, ...], date] = {
+    (4, 0): date(2025, 4, 15),
+    (4, 2): date(2026, 7, 31),
+    (4, 3): date(2027, 1, 31),
+    (4, 4): date(2027, 7, 31),
+}
+"""The last day of community support: https://www.rabbitmq.com/release-information, as of 2026-11-23."""
+
+NOTICE = timedelta(days=60)
+
+
+def support_warnings(versions: Iterable[str], today: date) -> list[str]:
+    """One warning for each series of these RabbitMQ versions whose support ends within `NOTICE` or has ended.
+
+    Synthesis does not use it, because `cdk --strict` would begin to fail on a date.
+    """
+    found = []
+    for one in sorted({series(named[0]) for version in versions if (named := re.match(r"\d+\.\d+", version))}):
+        end = SUPPORT_ENDS.get(one)
+        if end and today >= end - NOTICE:
+            when = f"{'ends' if today <= end else 'ended'} on {end}"
+        elif not end and any(later > one and today > last for later, last in SUPPORT_ENDS.items()):
+            when = "has ended"
+        else:
+            continue
+        found.append(
+            f"community support for RabbitMQ {one[0]}.{one[1]} {when}. Test a later series and upgrade to it: "
+            "docs/upgrades.md#rabbitmq"
+        )
+    return found

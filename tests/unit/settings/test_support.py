@@ -1,0 +1,41 @@
+"""The warning before a RabbitMQ series' support ends."""
+
+import re
+from datetime import date
+
+import pytest
+from typer.testing import CliRunner
+
+from rabbitmq_ec2.settings.__main__ import app
+from rabbitmq_ec2.settings.support import NOTICE, SUPPORT_ENDS, support_warnings
+from tests.unit.settings.environment_files import ENVIRONMENTS
+
+
+@pytest.mark.parametrize(
+    ("versions", "today", "expected"),
+    [
+        (["4.3.8"], "2026-12-01", []),
+        (["4.3.8", "4.3.7"], "2026-12-02", ["4.3 ends on 2027-01-31"]),
+        (["4.3.8"], "2027-01-31", ["4.3 ends on 2027-01-31"]),
+        (["4.4.0", "4.3.8"], "2027-02-01", ["4.3 ended on 2027-01-31"]),
+        (["4.1.8"], "2026-12-01", ["4.1 has ended"]),
+        (["4.10.0"], "2030-01-01", []),
+    ],
+)
+def test_a_series_is_named_from_60_days_before_its_end(versions, today, expected):
+    found = support_warnings(versions, date.fromisoformat(today))
+    assert [re.search(r"RabbitMQ (.*)\. Test", line)[1] for line in found] == expected
+
+
+@pytest.mark.parametrize("warns", [True, False])
+def test_check_warns_and_still_succeeds(monkeypatch, warns):
+    monkeypatch.setitem(SUPPORT_ENDS, (4, 3), date.today() + NOTICE * (0.5 if warns else 2))
+    result = CliRunner().invoke(app, ["check", "production", "--directory", str(ENVIRONMENTS)])
+    assert result.exit_code == 0
+    assert ("warning: production: versions.rabbitmq.version: community support" in result.stderr) is warns
+
+
+def test_the_docs_have_the_same_dates():
+    text = (ENVIRONMENTS.parent / "docs/upgrades.md").read_text()
+    rows = re.findall(r"^\| \**(\d+)\.(\d+)\** \|.*\| (\d{4}-\d\d-\d\d) \|$", text, re.MULTILINE)
+    assert {(int(major), int(minor)): date.fromisoformat(end) for major, minor, end in rows} == SUPPORT_ENDS
