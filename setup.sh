@@ -10,7 +10,8 @@
 set -euo pipefail
 cd "$(dirname "$0")"
 
-readonly LAB_PACKAGES=(debootstrap systemd-container haproxy dnsmasq-base iproute2 util-linux e2fsprogs openssl libfuse3-3 nftables)
+readonly SYSTEMS="Debian 12 or 13, or Ubuntu 24.04"
+readonly LAB_PACKAGES=(debootstrap debian-archive-keyring systemd-container haproxy dnsmasq-base iproute2 util-linux e2fsprogs openssl nftables)
 readonly TEST_PACKAGES=(postgresql pgbouncer) # those of messaging/ start a server of their own
 readonly CLIENT_PACKAGES=(default-jdk-headless librabbitmq-client-java libslf4j-java php-cli php-amqp php-symfony-amqp-messenger)
 readonly NFS_PACKAGES=(qemu-system-x86 socat kmod)
@@ -19,6 +20,33 @@ log_info() { printf 'setup: %s\n' "$*"; }
 fail() {
     printf 'setup: %s\n' "$*" >&2
     exit 2
+}
+
+# Prints this system's name and release, such as debian-12.
+system() {
+    local file=${OS_RELEASE:-/etc/os-release}
+    if [[ -r $file ]]; then
+        # shellcheck source=/dev/null
+        (. "$file" && printf '%s-%s' "${ID:-linux}" "${VERSION_ID:-unreleased}")
+    else
+        uname -s
+    fi
+}
+
+require_lab_system() {
+    case "$(system)" in
+    debian-12 | debian-13 | ubuntu-24.04) return ;;
+    esac
+    [[ ${UNTESTED_SYSTEM:-} == 1 ]] ||
+        fail "the lab needs $SYSTEMS, and this is $(system). Nothing was installed. Use a virtual machine, or set UNTESTED_SYSTEM=1 to try it here. For AWS, name an environment: make deploy ENV=staging."
+}
+
+# Its name has the version of the library's interface.
+fuse_package() {
+    case "$(system)" in
+    debian-12 | ubuntu-2[24].04) echo libfuse3-3 ;;
+    *) echo libfuse3-4 ;;
+    esac
 }
 
 # Prints the packages of its arguments that are not installed.
@@ -31,7 +59,7 @@ missing_packages() {
 
 install_packages() {
     local -a missing
-    command -v apt-get >/dev/null || fail "this needs Debian's packages ($*), and there is no apt-get here: run it on Debian 12 or 13."
+    command -v apt-get >/dev/null || fail "this needs Debian's packages ($*), and there is no apt-get here: run it on $SYSTEMS."
     mapfile -t missing < <(missing_packages "$@")
     ((${#missing[@]})) || return 0
     [[ $EUID -eq 0 ]] || fail "packages are missing: ${missing[*]}. Install them as root (apt-get install ${missing[*]}), or run this as root."
@@ -169,19 +197,20 @@ main() {
         setup_cdk
         ;;
     lab)
-        [[ $(uname -s) == Linux ]] || fail "the lab needs Debian 12 or 13 and root. For AWS, name an environment: make deploy ENV=staging."
-        install_packages "${LAB_PACKAGES[@]}"
+        require_lab_system
+        install_packages "${LAB_PACKAGES[@]}" "$(fuse_package)"
         main dev
         ;;
     tests)
-        install_packages "${TEST_PACKAGES[@]}"
         main lab
+        install_packages "${TEST_PACKAGES[@]}"
         ;;
     clients)
         main lab
         setup_clients
         ;;
     nfs)
+        [[ $(system) == debian-* ]] || fail "the NFS tests boot Debian's kernel, and this is $(system). Run them on Debian 12 or 13."
         main lab
         setup_nfs
         ;;

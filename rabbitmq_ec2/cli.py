@@ -73,7 +73,8 @@ def load(name: str) -> Any:
     if name == "lab" and sys.platform != "linux":
         _refuse(
             f"the lab needs Linux namespaces and root, and this is {sys.platform}",
-            "Run it in a Debian 12 or 13 virtual machine. For AWS, choose another environment with --env.",
+            "Run it in a virtual machine with Debian 12 or 13, or Ubuntu 24.04. "
+            "For AWS, choose another environment with --env.",
         )
     if command.extra and (missing := installation.missing(command.extra)):
         _refuse(

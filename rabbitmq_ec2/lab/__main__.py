@@ -16,6 +16,7 @@ from rabbitmq_ec2.lab.control import ask, find_instance
 from rabbitmq_ec2.lab.faults import COMMAND, Env, Node, paths_of
 from rabbitmq_ec2.lab.hosts.host import Host
 from rabbitmq_ec2.lab.images.amazon_linux import AMAZON_LINUX
+from rabbitmq_ec2.lab.images.apt import debian_keyring, debian_mirror
 from rabbitmq_ec2.lab.images.distribution import recipe_of
 from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.images.xfs import ensure_xfs_programs
@@ -31,7 +32,7 @@ from rabbitmq_ec2.terminal import Console, plain_table
 START_LIMIT = 60.0
 """Seconds the daemon may take until it answers. It needs two."""
 
-CONFIGURATION = ("DELAYED_PLUGIN", "XDG_CACHE_HOME", "HOME", "SSL_CERT_FILE")
+CONFIGURATION = ("DELAYED_PLUGIN", "DEBIAN_MIRROR", "DEBIAN_KEYRING", "XDG_CACHE_HOME", "HOME", "SSL_CERT_FILE")
 """Variables of the caller that the daemon gets. It gets no others: they may hold credentials."""
 
 
@@ -84,9 +85,13 @@ def up(env: Env = "local") -> None:
             console.print(f"  {line}")
         clean(paths)
     require_free("127.0.0.1", paths.endpoint_port, "the emulated AWS")
+    mirror = None
+    if not (paths.cache / recipe_of(environment).image).is_dir():  # the daemon would fail only during the deployment
+        mirror = debian_mirror()
+        debian_keyring()
     _start(paths)
     console.print(f"lab {env}: AWS at {paths.endpoint}, dashboard at {paths.endpoint}/dashboard")
-    if not (paths.cache / recipe_of(environment).image).is_dir():
+    if mirror:
         console.print(
             f"  Building the host image; hosts start when it is ready. `rabbitmq-ec2 lab status --env {env}` shows "
             "progress."

@@ -1,28 +1,56 @@
-"""What this machine's own apt says about where packages come from."""
+"""Where this machine gets Debian's packages from, and which keys it trusts for them."""
 
+import os
 import re
 from pathlib import Path
 
 from rabbitmq_ec2.lab.system import LabError, run
 
 ARCHIVE_KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
+DEFAULT_MIRROR = "http://deb.debian.org/debian"
+"""For machines that do not run Debian, whose own sources have other packages under the same names."""
+
+_ADDRESS = re.compile(r"(https?://|file:/)[\w.~:/@%+=\[\]-]+")
 
 
-def debian_mirror(configuration: Path = Path("/etc/apt"), os_release: Path = Path("/etc/os-release")) -> str:
-    """The mirror this machine gets Debian itself from; raises `LabError` when apt has none that can be used."""
-    release = dict(re.findall(r'^(\w+)="?([^"\n]*)"?$', os_release.read_text(), re.MULTILINE))
+def debian_mirror(root: Path = Path("/")) -> str:
+    """`DEBIAN_MIRROR`, or the mirror that a Debian machine uses itself, or Debian's own. Raises `LabError`."""
+    if named := os.environ.get("DEBIAN_MIRROR"):
+        if not _ADDRESS.fullmatch(named):
+            raise LabError(f"DEBIAN_MIRROR is not an http, https or file URL. Set it to one like {DEFAULT_MIRROR}.")
+        return named.rstrip("/")
+    release = dict(re.findall(r'^(\w+)="?([^"\n]*)"?$', (root / "etc/os-release").read_text(), re.MULTILINE))
+    if release.get("ID") != "debian":
+        return DEFAULT_MIRROR
     suites = {release.get("VERSION_CODENAME", ""), "stable", "testing", "unstable", "sid"}
-    wanted = "--format=$(RELEASE) $(COMPONENT) $(REPO_URI)"
-    command = ["apt-get", "indextargets", f"--option=Dir::Etc={configuration}", "--no-release-info", wanted]
-    for source in run([*command, "Created-By: Packages"]).stdout.splitlines():
-        suite, component, address = source.split(" ", 2)
-        if suite in suites and component == "main" and re.match(r"(https?|file):", address):
+    places = (f"--option=Dir::Etc={root / 'etc/apt'}", f"--option=Dir::State={root / 'var/lib/apt'}")
+
+    def sources(*options: str) -> list[list[str]]:
+        wanted = "--format=$(RELEASE) $(COMPONENT) $(REPO_URI) $(ORIGIN)"
+        listed = run(["apt-get", "indextargets", *places, *options, wanted, "Created-By: Packages"]).stdout
+        return [line.split(" ", 3) for line in listed.splitlines()]
+
+    # Other vendors use Debian's suite names too. apt knows a source's origin only after `apt-get update`.
+    foreign = {address for _, _, address, origin in sources() if origin != "Debian"}
+    for suite, component, address, _ in sources("--no-release-info"):
+        if suite in suites and component == "main" and address not in foreign and _ADDRESS.match(address):
             return address.rstrip("/")
     raise LabError(
-        f"{configuration} names no http, https or file source with component main of Debian "
-        f"{release.get('VERSION_CODENAME', '(unknown release)')}. "
-        "The hosts' image is built from the machine's own mirror: add one to /etc/apt/sources.list."
+        f"{root / 'etc/apt'} names no http, https or file source with component main of Debian "
+        f"{release.get('VERSION_CODENAME', '(unknown release)')}. The hosts' image is built from a Debian mirror: "
+        f"set DEBIAN_MIRROR, for example to {DEFAULT_MIRROR}."
     )
+
+
+def debian_keyring() -> Path:
+    """`DEBIAN_KEYRING`, or the installed one. Raises `LabError`, because debootstrap would go on without checks."""
+    keyring = Path(os.environ.get("DEBIAN_KEYRING") or ARCHIVE_KEYRING).absolute()
+    if not keyring.is_file():
+        raise LabError(
+            f"Debian's packages cannot be verified, because {keyring} does not exist. Run `apt-get install "
+            "debian-archive-keyring`, or set DEBIAN_KEYRING to a file with Debian's archive keys."
+        )
+    return keyring
 
 
 def proxy_environment() -> dict[str, str]:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from rabbitmq_ec2.lab.images.apt import ARCHIVE_KEYRING, debian_mirror, proxy_environment
+from rabbitmq_ec2.lab.images.apt import debian_keyring, debian_mirror, proxy_environment
 from rabbitmq_ec2.lab.mounts import mounts
 from rabbitmq_ec2.lab.processes import tail
 from rabbitmq_ec2.lab.system import LabError, clean_environment, require_programs, require_root, run
@@ -88,7 +88,8 @@ class ImageBuild:
         """A Debian of `suite`, ready for `install`, which takes packages from the suites `more` too."""
         # The script of unstable does for releases that are younger than this machine's debootstrap.
         script = [] if (DEBOOTSTRAP_SCRIPTS / suite).exists() else [DEBOOTSTRAP_SCRIPTS / "sid"]
-        command: list[str | Path] = ["debootstrap", "--variant=minbase", suite, self.tree, self.mirror, *script]
+        options = ("--variant=minbase", f"--keyring={debian_keyring()}")
+        command: list[str | Path] = ["debootstrap", *options, suite, self.tree, self.mirror, *script]
         self.step(f"base system, Debian {suite}", command)
         with (self.tree / "etc/apt/sources.list").open("a") as sources:
             sources.writelines(f"deb {self.mirror} {other} main\n" for other in more)
@@ -126,7 +127,7 @@ class ImageBuild:
         )
         return f"""
 mkdir -p {apt}/lists/partial {apt}/archives/partial
-echo 'deb [signed-by={ARCHIVE_KEYRING}] {self.mirror} {suite} main' > {apt}/sources.list
+echo 'deb [signed-by={debian_keyring()}] {self.mirror} {suite} main' > {apt}/sources.list
 cd {self.directory}
 apt-get -qq {options} update
 apt-get -qq {options} download '{package}'

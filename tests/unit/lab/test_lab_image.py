@@ -11,6 +11,8 @@ from rabbitmq_ec2.lab.images.debian import DEBIAN
 from rabbitmq_ec2.lab.mounts import Mount
 from rabbitmq_ec2.lab.system import LabError
 
+pytestmark = pytest.mark.linux
+
 
 class Builder:
     """Stands in for debootstrap, apt and the rest: makes the tree, or fails at a step."""
@@ -43,6 +45,7 @@ def builder(monkeypatch: pytest.MonkeyPatch) -> Builder:
     made = Builder()
     monkeypatch.setattr(image, "_logged", made)
     monkeypatch.setattr(image, "debian_mirror", lambda: "http://mirror.test/debian")
+    monkeypatch.setattr(image, "debian_keyring", lambda: Path("/keyring.gpg"))
     monkeypatch.setattr(image, "require_root", lambda: None)
     monkeypatch.setattr(image, "require_programs", lambda _: None)
     return made
