@@ -29,7 +29,9 @@ def test_help_groups_the_commands_and_imports_none():
     assert not {"boto3", "pydantic", "rich", "importlib.metadata"} & set(done.stderr.split())
 
 
-@pytest.mark.parametrize("name", COMMANDS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(one, marks=pytest.mark.linux if one == "lab" else ()) for one in COMMANDS]
+)
 def test_every_listed_command_loads(name):
     assert f"Usage: rabbitmq-ec2 {name} [OPTIONS]" in invoke(name, "--help").stdout
 

@@ -50,7 +50,9 @@ def test_moved_modules_are_found_by_their_released_names(installed, project):
     assert printed == ["rabbitmq_ec2.cluster.broker", "rabbitmq_ec2.cluster.health", "HealPartition", "[]"]
 
 
-@pytest.mark.parametrize(("command", "extra"), [("lab", "lab"), ("loadtest", "drills")])
+@pytest.mark.parametrize(
+    ("command", "extra"), [pytest.param("lab", "lab", marks=pytest.mark.linux), ("loadtest", "drills")]
+)
 def test_a_missing_extra_is_named_with_its_source(installed, project, command, extra):
     printed = installed.run("rabbitmq-ec2", command, "--help", cwd=project, code=2)
     assert f"pip install 'rabbitmq-ec2[{extra}] @ {unquote(installed.wheel.as_uri())}'" in unquote(printed)

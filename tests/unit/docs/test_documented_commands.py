@@ -86,12 +86,14 @@ def assert_all_parse(lines):
     assert not problems, "\n".join(problems)
 
 
+@pytest.mark.linux
 def test_commands_in_the_manual_parse():
     lines = [(page.name, line) for page in PAGES for line in code(page)]
     assert ("runbook.md", "rabbitmq-ec2 dead-letters list --env ENV") in lines
     assert_all_parse(lines)
 
 
+@pytest.mark.linux
 def test_commands_in_messages_parse():
     lines = [(file.name, line) for file, text in messages() for line in re.findall(r"`([^`\n]+)`", text)]
     assert ("production.yaml", "rabbitmq-ec2 check production") in lines

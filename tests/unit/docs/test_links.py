@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from docs import generate
 from tests.unit.docs.manual import PAGES, PROJECT, anchors, code, messages, tokens
 
@@ -55,6 +57,7 @@ def test_deployed_alarms_still_find_their_runbook_sections():
     assert set(RELEASED_RUNBOOK_ANCHORS.split()) <= anchors(PROJECT / "docs/runbook.md")
 
 
+@pytest.mark.linux
 def test_the_reference_is_up_to_date():
     stale = [name for name, text in generate.pages().items() if (generate.DIRECTORY / name).read_text() != text]
     assert stale == [], "run `make docs`"

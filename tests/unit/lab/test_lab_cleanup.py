@@ -15,6 +15,8 @@ from rabbitmq_ec2.lab.hosts.cgroups import Layout
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.lab.processes import Process
 
+pytestmark = pytest.mark.linux
+
 
 @pytest.fixture
 def paths(paths: LabPaths, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LabPaths:

@@ -13,6 +13,8 @@ from rabbitmq_ec2.lab.control import ControlServer, ask, socket_path
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.lab.system import LabError
 
+pytestmark = pytest.mark.linux
+
 INSTANCES: list[dict[str, Any]] = [
     {"node": "n-a", "instance_id": "i-0", "availability_zone": "z-a", "state": "running", "launched": "2"},
     {"node": "n-a", "instance_id": "i-1", "availability_zone": "z-a", "state": "terminated", "launched": "1"},

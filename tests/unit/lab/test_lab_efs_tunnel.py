@@ -72,6 +72,7 @@ def test_a_host_that_is_to_end_waits_for_nothing_any_more(scene: Scene) -> None:
     scene.tunnels.close()
 
 
+@pytest.mark.linux
 def test_only_a_file_system_of_its_own_is_ever_frozen(tmp_path: Path) -> None:
     with pytest.raises(LabError, match="would stop the whole machine"):
         file_system.freeze(tmp_path)

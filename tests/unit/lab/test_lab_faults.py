@@ -48,6 +48,7 @@ def test_power_is_cut_on_all_nodes_at_the_same_moment(monkeypatch: pytest.Monkey
     assert sorted(told) == [("i-q-a", 45), ("i-q-b", 45)]
 
 
+@pytest.mark.linux
 def test_a_word_that_is_no_fault_of_efs_is_refused_with_those_that_are(paths: LabPaths) -> None:
     with pytest.raises(LabError, match="valid modes are through, normal, stall, full, read-only, slow, direct"):
         faults.efs("q-a", "broken", "x")

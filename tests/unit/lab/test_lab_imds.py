@@ -215,6 +215,7 @@ def test_an_instance_without_role_and_lifecycle_has_no_such_directories() -> Non
     assert answer(bare, "/latest/meta-data/autoscaling/target-lifecycle-state") is None
 
 
+@pytest.mark.linux
 def test_a_namespace_that_does_not_exist_is_named_in_the_error() -> None:
     with pytest.raises(LabError, match=r"169\.254\.169\.254:80 in network namespace no-such-namespace"):
         listen_in_namespace("no-such-namespace", "169.254.169.254", 80)

@@ -10,6 +10,8 @@ from rabbitmq_ec2.lab.images.amazon_linux import FILES, REPOSITORY
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.lab.system import LabError
 
+pytestmark = pytest.mark.linux
+
 CA = b"-----BEGIN CERTIFICATE-----\nlab\n-----END CERTIFICATE-----\n"
 
 

@@ -10,6 +10,8 @@ import pytest
 
 from rabbitmq_ec2.lab.processes import Process, spawn, tail
 
+pytestmark = pytest.mark.linux
+
 
 @pytest.fixture
 def sleeper() -> Iterator[subprocess.Popen[bytes]]:

@@ -128,6 +128,7 @@ def test_an_instance_whose_host_cannot_be_stopped_is_not_called_terminated(
     assert lab.supervisor.problems == {}
 
 
+@pytest.mark.linux
 def test_a_surprise_in_the_middle_of_another_is_logged_and_the_node_is_replaced_all_the_same(
     lab: FakeLab, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -211,6 +212,7 @@ def test_every_hosts_tunnels_are_looked_at_in_every_round(lab: FakeLab) -> None:
     assert lab.followed == [MACHINE.id] * 2
 
 
+@pytest.mark.linux
 def test_a_part_that_fails_is_reported_once_and_keeps_no_other_from_its_work(
     lab: FakeLab, caplog: pytest.LogCaptureFixture
 ) -> None:

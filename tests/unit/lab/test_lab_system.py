@@ -5,6 +5,8 @@ import pytest
 
 from rabbitmq_ec2.lab.system import LabError, holder_of, require_free
 
+pytestmark = pytest.mark.linux
+
 
 def test_a_free_port_is_no_error() -> None:
     with socket.create_server(("127.77.1.1", 0)) as taken:

@@ -5,6 +5,8 @@ import time
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from rabbitmq_ec2.lab.usage import counters
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.loadtest.nodes import LabWatch
@@ -13,6 +15,7 @@ from rabbitmq_ec2.settings.load import load_environment
 MIB = 1024**2
 
 
+@pytest.mark.linux
 def test_the_counters_of_a_process() -> None:
     name = Path("/proc/self/comm").read_text().strip()
     before = counters(os.getpid(), name)
@@ -27,6 +30,7 @@ def test_the_counters_of_a_process() -> None:
     assert after["written"] >= before["written"]
 
 
+@pytest.mark.linux
 def test_other_processes_do_not_count() -> None:
     assert counters(os.getpid()) is None
     assert counters(2**22 + 1) is None

@@ -67,6 +67,7 @@ def test_the_node_code_imports_nothing_but_itself_the_standard_library_and_boto3
 
 
 @pytest.mark.usefixtures("real_programs")
+@pytest.mark.linux
 def test_boot_sh_proves_that_the_bundle_can_run(tmp_path: Path) -> None:
     proof = re.search(r"^prove_bundle\(\) \{ (.*); \}$", (USERDATA / "boot.sh").read_text(), re.MULTILINE)
     assert proof
@@ -82,6 +83,7 @@ def test_boot_sh_proves_that_the_bundle_can_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("real_programs")
+@pytest.mark.linux
 def test_a_failure_before_there_is_a_bundle_is_signalled_with_its_reason_and_without_boto3(tmp_path: Path) -> None:
     (tmp_path / "instance.json").write_text('{"region": "eu-west-1", "stack_name": "s", "asg_logical_id": "Group"}')
     (tmp_path / "instance-id").write_text("i-0123456789abcdef0\n")
@@ -100,6 +102,7 @@ def test_a_failure_before_there_is_a_bundle_is_signalled_with_its_reason_and_wit
 
 
 @pytest.mark.usefixtures("real_programs")
+@pytest.mark.linux
 def test_a_failure_before_there_is_a_bundle_becomes_the_boot_report_also_without_boto3(tmp_path):
     (tmp_path / "instance.json").write_text('{"region": "eu-west-1", "node": "mq-a", "table": "nodes"}')
     (tmp_path / "instance-id").write_text("i-1\n")
@@ -118,6 +121,7 @@ def test_a_failure_before_there_is_a_bundle_becomes_the_boot_report_also_without
 
 @pytest.mark.usefixtures("real_programs")
 @pytest.mark.parametrize(("code", "then"), [(0, "fetch"), (7, "instance.user_data exited 7")])
+@pytest.mark.linux
 def test_extra_user_data_runs_first_and_its_failure_stops_the_boot(tmp_path, code, then):
     script = (USERDATA / "user-data.sh").read_text().removesuffix('main "$@"\n')
     script = script.replace("/etc/rabbitmq-node", str(tmp_path)).replace("/opt/rabbitmq-node", str(tmp_path))

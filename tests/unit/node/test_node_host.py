@@ -38,6 +38,7 @@ def test_a_program_that_does_not_exist_is_no_traceback() -> None:
 
 
 @pytest.mark.usefixtures("real_programs")
+@pytest.mark.linux
 def test_a_program_that_does_not_end_is_killed_with_its_children_and_what_it_said_is_kept() -> None:
     begun = time.monotonic()
     result = commands.run(["sh", "-c", "sleep 60 & echo $!; wait"], limit=0.2)

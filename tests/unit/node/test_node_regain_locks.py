@@ -93,7 +93,7 @@ def test_an_instance_that_has_lost_the_node_takes_no_lock_from_its_successor(loo
     assert look(LOCAL, LOCAL) == []
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc/locks")
+@pytest.mark.linux
 def test_a_local_file_system_confirms_no_lock(real_programs, tmp_path):
     files = [tmp_path / name for name in ("held", "free", "missing")]
     files[1].touch()

@@ -7,7 +7,11 @@ import griffe
 
 PACKAGES = ("rabbitmq_ec2", "stacks", "settings", "operations", "lab", "node", "messaging")
 
-ON_HOSTS_ONLY = {"rabbitmq_ec2.lab.hosts.cloudinit_datasource", "rabbitmq_ec2.lab.efs.fuse"}
+ON_HOSTS_ONLY = {
+    "rabbitmq_ec2.lab.hosts.cloudinit_datasource",
+    "rabbitmq_ec2.lab.efs.fuse",
+    "rabbitmq_ec2.lab.ebs.latency",
+}
 """They need cloud-init and libfuse."""
 DISSOLVED = {"lab.ports", "operations.drill.events", "operations.drill.reconnecting"}
 """Internal modules of releases 0.1 and 0.2 that have no successor."""

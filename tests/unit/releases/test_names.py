@@ -77,6 +77,7 @@ def test_released_logical_ids_and_exports_exist(checkouts, commit):
         assert resources_and_exports(file) - resources_and_exports(current) == set(), file.name
 
 
+@pytest.mark.linux
 def test_released_commands_and_flags_exist(release, monkeypatch):
     monkeypatch.chdir(PROJECT)
     current = command_lines()
