@@ -108,8 +108,8 @@ def _command(environment: Environment, arguments: Sequence[str]) -> list[str]:
             defaults = {"--qualifier": qualifier, "--toolkit-stack-name": f"CDKToolkit-{qualifier}"}
             given = {argument.partition("=")[0] for argument in rest}
             rest += [f"{option}={value}" for option, value in defaults.items() if option not in given]
-        # Named in full, so that the app is not synthesised: a bootstrap needs the account and region, and nothing else.
-        return [cli, verb, f"aws://{environment.account}/{environment.region}", *rest]
+        # The CDK CLI runs the app even so, and without the context that would need environments/local.yaml.
+        rest.insert(0, f"aws://{environment.account}/{environment.region}")
     return [cli, verb, *rest, "--context", f"environment={environment.name}"]
 
 
