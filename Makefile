@@ -11,7 +11,7 @@ export PYTHONPATH := $(CURDIR)
 MAKEFLAGS += --no-print-directory
 
 .DEFAULT_GOAL := help
-.PHONY: help setup runtime dev check preflight deploy destroy diff synth bootstrap status password mirror test test-all test-clients test-nfs test-upgrade lint-and-unit checks images lint unit proof lab-test plugin-test schema docs snapshots picture requirements benchmark benchmark-recovery benchmark-messaging example drill drill-changes drill-migration
+.PHONY: help setup runtime dev check preflight deploy destroy diff synth bootstrap status password mirror test test-all test-clients test-nfs test-upgrade qualify lint-and-unit checks images lint unit proof lab-test plugin-test schema docs snapshots picture requirements benchmark benchmark-recovery benchmark-messaging example drill drill-changes drill-migration
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1|\2/' | column -t -s '|'
@@ -75,6 +75,10 @@ test-clients: ## run AMQP, stream, MQTT and STOMP client libraries through rolls
 test-upgrade: ## deploy each release in a lab, store data, then deploy this tree. RELEASE=COMMIT rolls from another commit
 	@./setup.sh lab
 	@.venv/bin/pytest -q -s -m drill tests/lab/apart/test_upgrade.py
+
+qualify: ## test ENV's release files in a lab, without AWS. RABBITMQ=, ERLANG= or CONSUL= tests the upgrade to that version
+	@./setup.sh lab
+	@$(PYTHON) -m tests.lab.qualify '$(ENV)' --rabbitmq='$(RABBITMQ)' --erlang='$(ERLANG)' --consul='$(CONSUL)'
 
 lint-and-unit:
 	@$(MAKE) lint
@@ -140,7 +144,7 @@ drill: setup ## run all drills (or DRILL) against ENV; reports go to drill-repor
 
 drill-changes: ## test live changes and every alarm, in separate labs
 	@./setup.sh clients
-	@.venv/bin/pytest -q -x -m drill tests/lab --ignore tests/lab/clients --deselect tests/lab/test_migration_drill.py --deselect tests/lab/apart/test_migration.py
+	@.venv/bin/pytest -q -x -m drill tests/lab --ignore tests/lab/clients --deselect tests/lab/apart/test_qualify.py --deselect tests/lab/test_migration_drill.py --deselect tests/lab/apart/test_migration.py
 
 drill-migration: ## test migration, rollback and node loss with up to 60 services
 	@./setup.sh lab

@@ -37,7 +37,7 @@ instance:
 # server.
 versions:
   rabbitmq:
-    # Support dates: docs/upgrades.md
+    # `make qualify ENV=production` tests these files without AWS. Support dates: docs/upgrades.md
     version: 4.3.8
     source: https://github.com/rabbitmq/rabbitmq-server/releases/download/v{version}/rabbitmq-server-{version}-1.el8.noarch.rpm
     signing_key: rabbitmq

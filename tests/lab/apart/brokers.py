@@ -1,6 +1,7 @@
 """Plain brokers of the host image on this machine: no hosts, no cluster of EC2 instances. One starts in seconds."""
 
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -20,8 +21,11 @@ from pika.adapters.blocking_connection import BlockingChannel
 
 from rabbitmq_ec2.cluster.commands import Result
 from rabbitmq_ec2.cluster.commands import run as run_program
+from rabbitmq_ec2.lab.images.debian import DEBIAN
+from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.mounts import unmount
 from rabbitmq_ec2.lab.network import in_namespace
+from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.lab.system import clean_environment, run
 from rabbitmq_ec2.node.packages.compile_plugin import NAME, build
 from rabbitmq_ec2.node.steps.rabbitmq_files import with_parts_off
@@ -179,6 +183,11 @@ class Brokers:
         ]
         command = ["env", *environment, "/usr/lib/rabbitmq/bin/rabbitmqctl", "-s", "eval", expression]
         return run(["chroot", self.root, *command], timeout=60).stdout.strip()
+
+
+def broker_image() -> Path:
+    """The ordinary host image, unless `make qualify` names one with the release files that it tests."""
+    return Path(os.environ.get("BROKER_IMAGE") or ensure_image(cache_directory(), DEBIAN))
 
 
 @contextmanager

@@ -8,10 +8,7 @@ from collections.abc import Iterator
 import pika
 import pytest
 
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
-from tests.lab.apart.brokers import AMQP, Brokers, plain_brokers
+from tests.lab.apart.brokers import AMQP, Brokers, broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("delayed exchange")]
 
@@ -47,7 +44,7 @@ CLIENT = """
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Brokers]:
     """With the exchange `later`, and a queue of this name bound to it by the key `k`."""
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=1) as broker:
         with broker.channel() as channel:
             channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "direct"})

@@ -15,10 +15,7 @@ from pika.adapters.blocking_connection import BlockingChannel
 
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.limits import operator_policies, shields
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
-from tests.lab.apart.brokers import Brokers, plain_brokers, quoted
+from tests.lab.apart.brokers import Brokers, broker_image, plain_brokers, quoted
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("delayed exchange")]
 
@@ -27,7 +24,7 @@ Headers = Mapping[str, Any]
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Brokers]:
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=1) as brokers:
         yield brokers
 

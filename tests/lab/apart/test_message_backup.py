@@ -19,14 +19,11 @@ from rabbitmq_ec2.cluster.backup.archive import MESSAGES
 from rabbitmq_ec2.cluster.backup.definitions import Index, export, identities, same
 from rabbitmq_ec2.cluster.errors import Rejected
 from rabbitmq_ec2.cluster.node_table import Table
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.backup import take
 from rabbitmq_ec2.operations.backup import transfer
 from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions, restore_messages
 from rabbitmq_ec2.operations.clients.broker import broker_at
-from tests.lab.apart.brokers import API, plain_brokers
+from tests.lab.apart.brokers import API, broker_image, plain_brokers
 from tests.unit.node.fakes import DynamoDB, ManualClock
 from tests.unit.operations.backup.archives import RELEASE_0_3, RELEASE_0_4, stored
 
@@ -51,7 +48,7 @@ DELAYED = {"x-delayed-type": "direct"}
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=1, cluster=3) as brokers:
         yield brokers
 

@@ -8,9 +8,6 @@ from unittest import mock
 import pytest
 
 from rabbitmq_ec2.cluster import protocols
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
 from rabbitmq_ec2.node.tasks.suspend_clients import CLOSE, OPEN
 from rabbitmq_ec2.operations.verify.sandbox import CheckError
@@ -56,7 +53,7 @@ LEAK_AMQP10 = """
 def broker(tmp_path_factory):
     listeners = "".join(f"{name}.listeners.tcp.1 = 127.0.0.1:{port}\n" for name, port in PORTS.items())
     configuration = plain.CONFIGURATION + listeners + (PROJECT / "userdata/rabbitmq/mqtt.conf").read_text()
-    image, plugins = ensure_image(cache_directory(), DEBIAN), [NAME, *(one.plugin for one in protocols.OPTIONAL)]
+    image, plugins = plain.broker_image(), [NAME, *(one.plugin for one in protocols.OPTIONAL)]
     with (
         mock.patch.object(plain, "CONFIGURATION", configuration),
         plain.plain_brokers(image, tmp_path_factory.mktemp("broker"), 1, plugins=plugins, cluster=CLUSTER) as found,

@@ -14,13 +14,10 @@ from rabbitmq_ec2.cluster import loopback
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import Declarations
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
 from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
-from tests.lab.apart.brokers import API, plain_brokers
+from tests.lab.apart.brokers import API, broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("queue semantics")]
 
@@ -30,7 +27,7 @@ DROP_HEAD = {"x-max-length": 10, "x-overflow": "drop-head"}
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=1, cluster=7) as brokers:
         ReconcileLimits().hold(Run(management(brokers), Declarations(Queues(CAP, 10**6, 3, max_delayed_messages=20))))
         yield brokers

@@ -1,0 +1,81 @@
+"""`make qualify` from RabbitMQ 4.2 to 4.3 on Erlang 27, with release files that are served on loopback."""
+
+import json
+import os
+import shutil
+import subprocess
+from contextlib import closing
+
+import pytest
+import trustme
+import yaml
+
+from rabbitmq_ec2.cluster.artifacts.verify import sha256
+from rabbitmq_ec2.lab.images.amazon_linux import AMAZON_LINUX, FORGED, RELEASES
+from rabbitmq_ec2.lab.images.image import ensure_image
+from rabbitmq_ec2.lab.paths import STATE_ROOT, cache_directory
+from tests.lab.apart.publishers import Publishers
+from tests.lab.apart.series_image import ERLANG, RABBITMQ, SERIES
+from tests.lab.deployed import PROJECT, copy_project
+from tests.lab.qualify.__main__ import LAB
+
+pytestmark = [pytest.mark.lab, pytest.mark.drill]
+
+
+@pytest.fixture
+def releases(tmp_path):
+    return shutil.copytree(ensure_image(cache_directory(), AMAZON_LINUX) / RELEASES, tmp_path / "releases")
+
+
+@pytest.fixture
+def publishers(releases, tmp_path):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    with closing(Publishers(releases, authority)) as publishers:
+        yield publishers
+
+
+def qualify(directory, versions, *variables):
+    project = copy_project(directory / "project")
+    settings = yaml.safe_load((PROJECT / "environments/local.yaml").read_text())
+    (project / "environments/mine.yaml").write_text(json.dumps(settings | {"name": "mine", "versions": versions}))
+    environment = os.environ | {"SSL_CERT_FILE": str(directory / "ca.pem")}
+    command = ["make", "qualify", "ENV=mine", *variables]
+    done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
+    print(done.stdout, done.stderr, f"The logs are in {project}/qualify-report.")
+    assert not (STATE_ROOT / LAB).exists()
+    return done
+
+
+def test_a_forged_package_is_not_qualified_and_runs_nowhere(tmp_path, releases, publishers):
+    shutil.copy(next((ensure_image(cache_directory(), AMAZON_LINUX) / FORGED).iterdir()), releases)
+    done = qualify(tmp_path, publishers.profile())
+    assert done.returncode != 0
+    assert "Not qualified" in done.stdout
+    assert "not run  delayed messages" in done.stdout
+    assert "no signature of rabbitmq" in (tmp_path / "project/qualify-report/install.log").read_text()
+
+
+def test_the_next_series_is_qualified_on_productions_erlang(tmp_path, releases, publishers):
+    profile = publishers.profile()
+    newer = profile["rabbitmq"]["version"]
+    shutil.copytree(ensure_image(cache_directory(), SERIES) / RELEASES, releases, dirs_exist_ok=True)
+
+    def unsigned(name, version):
+        [file] = releases.glob(f"{name}-{version}-*.rpm")
+        source = publishers.url(file.name.replace(version, "{version}"))
+        return {"version": version, "source": source, "sha256": sha256(file)}
+
+    versions = {
+        "rabbitmq": unsigned("rabbitmq-server", RABBITMQ),
+        "erlang": unsigned("erlang", ERLANG),
+        "consul": profile["consul"],
+        "delayed_plugin": {"version": "4.2.0", "source": "distribution", "required": False},
+    }
+    done = qualify(tmp_path, versions, f"RABBITMQ={newer}")
+    assert done.returncode == 0
+    assert f"passed   upgrade from RabbitMQ {RABBITMQ}" in done.stdout
+    lines = yaml.safe_load(done.stdout.rpartition("\n\n")[2])
+    assert lines == {
+        "versions": {"rabbitmq": {"version": newer, "sha256": unsigned("rabbitmq-server", newer)["sha256"]}}
+    }

@@ -1,0 +1,148 @@
+"""`make qualify` up to its first lab, with release files on loopback, and its verdict."""
+
+import hashlib
+import json
+import subprocess
+import sys
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+import trustme
+import yaml
+
+from rabbitmq_ec2.custom_resources import artifact_mirror
+from tests.lab.apart.publishers import Publishers
+from tests.lab.qualify import __main__ as command
+from tests.lab.qualify import releases
+from tests.lab.qualify.__main__ import BROKER_TESTS, CLUSTER, UPGRADE, Outcome, Site
+from tests.unit.settings.environment_files import ARCHIVED, ENVIRONMENTS, changed
+
+RPM = artifact_mirror.RPM_MAGIC
+NEW_CONSUL = "consul_2.0.4_linux_amd64.zip"
+FILES = {
+    "rabbitmq-server-4.3.8-1.el8.noarch.rpm": RPM,
+    "erlang-27.3.4.19-1.el9.x86_64.rpm": RPM,
+    "consul_1.22.7_linux_amd64.zip": b"old",
+    "rabbitmq-release-signing-key.asc": b"key",
+    "fingerprint": b"A" * 40,
+}
+
+
+@pytest.fixture
+def upstream(tmp_path, monkeypatch):
+    """Serves `tmp_path/files`. `tmp_path/production.yaml` names them."""
+    files, authority = tmp_path / "files", trustme.CA()
+    files.mkdir()
+    for name, content in FILES.items():
+        (files / name).write_bytes(content)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    monkeypatch.setenv("no_proxy", "*")
+    monkeypatch.setattr(artifact_mirror, "RETRY_PAUSES_SECONDS", ())
+    monkeypatch.setattr(command, "require_root", lambda: pytest.fail("it would start a lab"))
+    with closing(Publishers(files, authority)) as publishers:
+        monkeypatch.setattr(releases, "HASHICORP", publishers.url(""))
+        settings = changed("production", {"versions": publishers.profile()})
+        (tmp_path / "production.yaml").write_text(json.dumps(settings))
+        yield files
+
+
+def run(capsys, directory, *words):
+    code = command.main([*words, "--directory", str(directory)])
+    return code, capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["local"], "uses the lab's own packages"),
+        (["nowhere"], "no environment 'nowhere'"),
+        (["production", "--rabbitmq=latest"], "not a version of three numbers"),
+        (["production", "--rabbitmq=4.4"], "not a version of three numbers"),
+        (["production", "--consul=v2.0.4"], "versions.consul.version"),
+        (["production", "--rabbitmq=4.2.9"], "Set RABBITMQ to a release of 4.3 or later"),
+        (["production", "--rabbitmq=4.3.7"], "cannot be downgraded"),
+        (["production", "--rabbitmq=4.5.0"], "can join a cluster of 4.4 only"),
+        (["production", "--erlang=29.0"], "runs on Erlang 27.0 to 27.x"),
+    ],
+)
+def test_bad_input_is_refused_before_any_download(capsys, monkeypatch, words, message):
+    monkeypatch.setattr(releases, "download", lambda *_: pytest.fail("downloaded"))
+    code, error = run(capsys, ENVIRONMENTS, *words)
+    assert (code, message in error) == (2, True), error
+
+
+@pytest.mark.parametrize(
+    ("files", "words", "message"),
+    [
+        ({}, ["--rabbitmq=4.3.9"], "4.3.9-1.el8.noarch.rpm cannot be downloaded: HTTP Error 404"),
+        ({"erlang-27.3.4.19-1.el9.x86_64.rpm": b"<html>"}, [], "not an RPM package"),
+        ({"consul_1.22.7_linux_amd64.zip": b"changed"}, [], "has the SHA-256"),
+        ({NEW_CONSUL: b"new"}, ["--consul=2.0.4"], "consul_2.0.4_SHA256SUMS cannot be downloaded"),
+        ({NEW_CONSUL: b"new", "consul_2.0.4_SHA256SUMS": b"0 other.zip"}, ["--consul=2.0.4"], "expected a line in"),
+    ],
+)
+def test_a_failed_download_is_no_verdict(capsys, upstream, files, words, message):
+    for name, content in files.items():
+        (upstream / name).write_bytes(content)
+    code, error = run(capsys, upstream.parent, "production", *words)
+    assert (code, "download failed, so nothing was tested" in error, message in error) == (4, True, True), error
+
+
+def test_the_lines_for_the_environment_file_have_the_publishers_checksum_and_the_untested_series(upstream, tmp_path):
+    digest = hashlib.sha256(b"new").hexdigest()
+    (upstream / NEW_CONSUL).write_bytes(b"new")
+    (upstream / "consul_2.0.4_SHA256SUMS").write_text(f"{'1' * 64}  other.zip\n{digest}  {NEW_CONSUL}\n")
+    (upstream / "rabbitmq-server-4.4.1-1.el8.noarch.rpm").write_bytes(RPM)
+    current, candidate = releases.choose("production", {"rabbitmq": "4.4.1", "consul": "2.0.4"}, tmp_path)
+    lines = releases.changes(current, releases.fetch(candidate, tmp_path / "downloads", print))
+    assert yaml.safe_load("\n".join(lines))["versions"] == {
+        "rabbitmq": {"version": "4.4.1", "allow_untested_series": "4.4"},
+        "consul": {"version": "2.0.4", "sha256": digest},
+    }
+
+
+def test_the_archived_plugin_goes_with_its_series(tmp_path):
+    (tmp_path / "production.yaml").write_text(json.dumps(changed("production", ARCHIVED)))
+    assert "  # remove delayed_plugin" in releases.changes(
+        *releases.choose("production", {"rabbitmq": "4.3.8"}, tmp_path)
+    )
+
+
+def test_the_tests_cannot_deploy_the_environment_that_is_qualified(tmp_path, monkeypatch):
+    for name, value in {"MAKEFLAGS": " -- ENV=production", "ENV": "production", "AWS_PROFILE": "mine"}.items():
+        monkeypatch.setenv(name, value)
+    site = Site(tmp_path, tmp_path, trustme.CA())
+    site.configure({})
+    plan = subprocess.check_output(["make", "--dry-run", "destroy"], cwd=site.project, env=site.variables, text=True)
+    assert "lab down --env qualify" in plan
+    assert [file.name for file in (site.project / "environments").iterdir()] == ["qualify.yaml"]
+    assert "AWS_PROFILE" not in site.variables
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ("def test_a(): pass", Outcome(1, [], True)),
+        ("def test_a(): pass\ndef test_b(): assert 0", Outcome(1, ["test_b"], True)),
+        ("import pytest\ndef test_a(): pytest.skip()", Outcome(0, ["test_a"], True)),
+        ("def test_a(absent): pass", Outcome(0, ["test_a"], False)),
+        ("import absent", Outcome(0, ["test_it"], False)),
+        ("", Outcome(0, ["pytest ended with exit code 5"], False)),
+    ],
+)
+def test_only_tests_that_ran_and_passed_count(tmp_path, body, expected):
+    (tmp_path / "test_it.py").write_text(body)
+    words = [sys.executable, "-m", "pytest", "--junitxml=out.xml"]
+    done = subprocess.run(words, cwd=tmp_path, env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}, check=False)
+    assert Outcome.read(tmp_path / "out.xml", done.returncode) == expected
+
+
+@pytest.mark.parametrize("upgrade", [Outcome(1, [], True), Outcome(0, ["test_it"], True), None])
+def test_the_lines_are_given_only_if_every_step_passed(upgrade):
+    outcomes = dict.fromkeys((CLUSTER, *BROKER_TESTS), Outcome(1, [], True)) | ({UPGRADE: upgrade} if upgrade else {})
+    site = SimpleNamespace(outcomes=outcomes, log_of=str)
+    versions = releases.choose("production", {"rabbitmq": "4.3.9"}, ENVIRONMENTS)
+    is_qualified, lines = command.verdict(site, "production", *versions)
+    assert is_qualified == ("    version: 4.3.9" in lines) == (upgrade == Outcome(1, [], True))
