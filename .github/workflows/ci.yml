@@ -1,4 +1,4 @@
-# Everything that needs no lab. `make test`, as root on Debian, also deploys a cluster.
+# What `make test` runs, and a package build. qualify.yml tests the release files that production installs.
 name: CI
 
 on:
@@ -40,6 +40,19 @@ jobs:
         run: sudo apt-get update && sudo apt-get install -y --no-install-recommends postgresql pgbouncer
       - run: ./setup.sh dev
       - run: ${{ matrix.command }}
+
+  lab:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # upgrade tests read the released commits
+          persist-credentials: false
+      - run: sudo chown -R root . # git refuses another user's repository
+      - run: sudo make lab-test
+      - if: always()
+        run: sudo chown -R "$USER" .
 
   plugin:
     runs-on: ubuntu-24.04

@@ -1,0 +1,45 @@
+# Runs the release files that production installs, and the upgrade to the newest RabbitMQ: docs/upgrades.md.
+name: Qualify
+
+on:
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  qualify:
+    name: ${{ matrix.versions }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        versions: [production, newest RabbitMQ]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Find the newest release
+        if: matrix.versions != 'production'
+        shell: bash
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: | # by number, because the latest by date can be a patch of an older series
+          version=$(gh release list --repo rabbitmq/rabbitmq-server --exclude-drafts --exclude-pre-releases --json tagName --jq '.[].tagName' |
+            grep -xE 'v[0-9]+\.[0-9]+\.[0-9]+' | sort -V | tail -n 1)
+          echo "RABBITMQ=${version#v}" >>"$GITHUB_ENV"
+      - run: sudo chown -R root . # git refuses another user's repository
+      - run: sudo make qualify ENV=production RABBITMQ="${RABBITMQ:-}"
+      - if: always()
+        run: |
+          sudo chown -R "$USER" .
+          [ ! -f qualify-report/verdict.txt ] || sed 's/^/    /' qualify-report/verdict.txt >>"$GITHUB_STEP_SUMMARY"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs of ${{ matrix.versions }}
+          path: qualify-report
+          if-no-files-found: ignore
