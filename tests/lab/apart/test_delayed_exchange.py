@@ -418,7 +418,12 @@ def test_a_worker_that_crashes_is_replaced_and_loses_nothing(
     for delay in (500, 1500, 2500, 6000):
         publish(channel, name, str(delay), delay)
     broker.evaluate(WORKER.format(name=name) + "[exit(Running(), kill) || _ <- [1, 2, 3]].")
-    assert sorted(set(bodies(channel, name, 4))) == ["1500", "2500", "500", "6000"]
+    missing = {b"500", b"1500", b"2500", b"6000"}  # a killed worker may deliver some twice
+    for method, _, body in channel.consume(name, auto_ack=True, inactivity_timeout=20):
+        assert method, f"{missing} did not arrive"
+        missing.discard(body)
+        if not missing:
+            break
 
 
 FAILING = """
