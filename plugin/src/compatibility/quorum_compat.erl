@@ -5,7 +5,7 @@
 -behaviour(rabbit_msg_interceptor).
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
--export([register/0, unregister/0, description/0, applies_to/0, init/1, intercept/3, intercept/4]).
+-export([register/0, unregister/0, description/0, applies_to/0, init/1, intercept/3, intercept/4, declare/2]).
 
 -rabbit_boot_step({?MODULE, [{description, "classic queue semantics for quorum queues"},
                              {mfa, {?MODULE, register, []}},
@@ -62,11 +62,7 @@ method(#'queue.declare'{queue = Name, passive = Passive} = Declare, VHost, User)
     QName = queue(VHost, Name),
     %% RabbitMQ authorizes a server-named queue under the name that it generates. Nothing is stored for it here.
     Permitted = Name =:= <<>> orelse permits(User, QName, [configure] ++ [P || Passive, P <- [read, write]]),
-    Permitted andalso quorum_compat_lease:renew(QName),
-    case Permitted andalso creates_quorum_queue(Declare, QName) of
-        true -> Declare#'queue.declare'{arguments = arguments(QName, Declare#'queue.declare'.arguments)};
-        false -> Permitted andalso quorum_compat_stream:declared(Declare, QName), Declare
-    end;
+    case Permitted of true -> declare(Declare, QName); false -> Declare end;
 method(#'basic.consume'{queue = Name, exclusive = Exclusive, arguments = Args} = Consume, VHost, User) ->
     QName = queue(VHost, Name),
     case permits(User, QName, [read]) of
@@ -80,6 +76,14 @@ method(#'tx.select'{} = Select, _, _) -> quorum_compat_tx:select(), Select;
 method(#'tx.rollback'{} = Rollback, _, _) -> quorum_compat_tx:rollback(), Rollback;
 method(#'tx.commit'{} = Commit, _, _) -> quorum_compat_tx:commit(), Commit;
 method(Method, _, _) -> Method.
+
+%% Prepares a declaration that the user is permitted to make, and returns it with the arguments to use.
+declare(Declare, QName) ->
+    quorum_compat_lease:renew(QName),
+    case creates_quorum_queue(Declare, QName) of
+        true -> Declare#'queue.declare'{arguments = arguments(QName, Declare#'queue.declare'.arguments)};
+        false -> quorum_compat_stream:declared(Declare, QName), Declare
+    end.
 
 %% RabbitMQ strips line breaks from names after the interceptors have run.
 queue(VHost, Name) -> rabbit_misc:r(VHost, queue, binary:replace(Name, [<<"\r">>, <<"\n">>], <<>>, [global])).

@@ -1,6 +1,7 @@
 """Team isolation and limits over MQTT, STOMP and the stream protocol (docs/protocols.md), on a real broker."""
 
 import itertools
+import re
 import struct
 from contextlib import ExitStack, contextmanager
 from unittest import mock
@@ -181,6 +182,34 @@ def test_a_stomp_topic_subscription_works_although_the_default_type_is_quorum(sh
         assert subscriber.subscribe("/topic/news").startswith("RECEIPT")
         assert publisher.publish("/topic/news", "body").startswith("RECEIPT")
         assert subscriber.answer().endswith("body")
+
+
+def test_a_stomp_reply_reaches_a_temporary_queue(shop):
+    with stomp(shop) as server, stomp(shop) as client:
+        assert server.subscribe("/queue/requests").startswith("RECEIPT")
+        assert client.publish("/queue/requests", **{"reply-to": "/temp-queue/replies"}).startswith("RECEIPT")
+        assert server.publish(re.search(r"reply-to:(.*)", server.answer())[1], "reply").startswith("RECEIPT")
+        assert client.answer().endswith("reply")
+
+
+def test_a_stomp_queue_has_the_default_type_of_its_virtual_host(broker):
+    broker.api("PUT", f"vhosts/{team(broker, 'classics')}", {"default_queue_type": "classic"})
+    with stomp("classics") as client:
+        assert client.publish("/queue/plain").startswith("RECEIPT")
+    assert broker.api("GET", "queues/classics/plain")["type"] == "classic"
+
+
+def test_an_exclusive_consumer_keeps_stomp_subscribers_out(broker, shop):
+    with broker.channel(vhost=shop, user=shop) as channel, stomp(shop) as client:
+        declare(channel, "mine")
+        channel.basic_consume("mine", ignore, exclusive=True)
+        assert "in exclusive use" in client.subscribe("/amq/queue/mine")
+
+
+def test_a_stomp_queue_cannot_dead_letter_into_the_queue_of_a_delayed_exchange(shop):
+    with stomp(shop) as client:
+        headers = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": DELAYED}
+        assert "refused" in client.publish("/queue/smuggler", **headers).lower()
 
 
 def test_no_protocol_reaches_the_queue_of_a_delayed_exchange(broker, shop):
