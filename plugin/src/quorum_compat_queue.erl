@@ -3,7 +3,7 @@
 %% A queue keeps the state layout of its oldest member's series, and Ra does not catch an error in a consistent query:
 %% the leader would crash. So the consistent query here ignores the state, and a local query, which Ra catches, follows it.
 -module(quorum_compat_queue).
--export([lookup/1, query/2, ask/4, confirm_leader/2, applied/2, command/2, insist/2]).
+-export([is_of_probe/1, lookup/1, query/2, ask/4, confirm_leader/2, applied/2, command/2, insist/2]).
 %% For Ra, and for the boot check
 -export([answer/4, make/1]).
 
@@ -13,6 +13,9 @@
 %% What a prefetch of 0 means for a quorum queue (UNLIMITED_PREFETCH_COUNT, rabbit_fifo_client.erl).
 -define(UNLIMITED, 2000).
 -define(ANY_STATE, {erlang, is_tuple, []}).
+
+%% Whether a queue or exchange is in the virtual host of the nodes' probes (PROBE_VHOST, rabbitmq_ec2/cluster/limits.py).
+is_of_probe({resource, VHost, _, _}) -> VHost =:= <<"rabbitmq-ec2-probe">>.
 
 %% {ok, Queue}, or `none` if there is no quorum queue of this name.
 lookup(QName) ->

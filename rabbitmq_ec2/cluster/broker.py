@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from rabbitmq_ec2.cluster import bert
 from rabbitmq_ec2.cluster.errors import Rejected, ServerError, Unreachable
+from rabbitmq_ec2.cluster.limits import PROBE_VHOST
 from rabbitmq_ec2.cluster.loopback import Answer
 
 PORT, TLS_PORT = 15672, 15671
@@ -41,7 +42,7 @@ class Broker:
     """The API of one broker, reached by `request(method, path, body=..., timeout=...)`.
 
     Methods raise Unreachable for a missing or unexpected response. Unusual names and arguments break no listing, except
-    those of bindings and definitions: see `listings.py`.
+    those of bindings and definitions: see `listings.py`. Listings leave out the probe's virtual host and its objects.
     """
 
     def __init__(self, request: Callable[..., Answer]) -> None:
@@ -52,7 +53,7 @@ class Broker:
         answer = self._read(path)
         if answer.status != 200 or not isinstance(answer.body, kind):
             raise _failure("GET", path, answer)
-        return answer.body
+        return without_probe(path.partition("?")[0], answer.body)
 
     def optional_list(self, path: str) -> list[dict[str, Any]]:
         """The list at `/api/<path>`; empty if there is no such path."""
@@ -61,7 +62,7 @@ class Broker:
             return []
         if answer.status != 200 or not isinstance(answer.body, list):
             raise _failure("GET", path, answer)
-        return answer.body
+        return list(without_probe(path, answer.body))
 
     def has(self, path: str) -> bool:
         answer = self._read(path)
@@ -133,7 +134,7 @@ class Broker:
 
     def delayed_messages(self) -> tuple[int, float]:
         """The number of delayed messages, and when the last is due in Unix seconds (0 if that is soon)."""
-        columns = "type,messages_delayed,last_delayed_at"
+        columns = "vhost,type,messages_delayed,last_delayed_at"
         found = [x for x in self.get(f"exchanges?columns={columns}", list) if x["type"] == "x-delayed-message"]
         latest = max((x.get("last_delayed_at", 0) for x in found), default=0)
         return sum(x.get("messages_delayed", 0) for x in found), latest / 1000
@@ -175,7 +176,7 @@ class Broker:
 
     def _failing(self, check: str) -> set[tuple[str, str]]:
         """Virtual host and name of the quorum queues that a health check finds; none if RabbitMQ does not know it."""
-        found = self._findings(check)
+        found = (item for item in self._findings(check) if item["virtual_host"] != PROBE_VHOST)
         return {(item["virtual_host"], item["name"]) for item in found if item["type"] == "rabbit_quorum_queue"}
 
     def _findings(self, check: str) -> list[dict[str, Any]]:
@@ -239,6 +240,16 @@ class Broker:
         answer = self._request(method, f"/api/{path}", body=body, timeout=timeout)
         if answer.status not in (200, 201, 204):
             raise _refusal(method, path, answer)
+
+
+def without_probe(section: str, found: Any) -> Any:
+    """A listing, or an export with several, without what belongs to the probe. Anything else is returned as it is."""
+    if isinstance(found, dict) and section.endswith("definitions"):
+        return {name: without_probe(name, items) for name, items in found.items()}
+    if not isinstance(found, list):
+        return found
+    key = "name" if section == "vhosts" else "vhost"
+    return [item for item in found if not isinstance(item, dict) or item.get(key) != PROBE_VHOST]
 
 
 def _refusal(method: str, path: str, answer: Answer) -> Unreachable:

@@ -28,6 +28,7 @@ from rabbitmq_ec2.node.tasks.heal_partition import HealPartition
 from rabbitmq_ec2.node.tasks.keep_names import KeepNames
 from rabbitmq_ec2.node.tasks.leave_cluster import LeaveCluster
 from rabbitmq_ec2.node.tasks.modify_volume import ModifyVolume
+from rabbitmq_ec2.node.tasks.probe_service import ProbeService
 from rabbitmq_ec2.node.tasks.publish_authority import PublishAuthority
 from rabbitmq_ec2.node.tasks.publish_metrics import PublishMetrics
 from rabbitmq_ec2.node.tasks.regain_locks import RegainLocks
@@ -92,6 +93,7 @@ TASKS: Sequence[Task] = (
     Task("declarations", 2, ApplyDeclarations),
     Task("plugins", 15, EnableMigrationPlugins),
     Task("upgrade check", 15, AnswerUpgradeCheck),
+    Task("probe", 5, ProbeService),
     Task("health", 10, ReportHealth),
     Task("logins", 5, ReportLogins, while_stopping=True),
     Task("metrics", 5, PublishMetrics),

@@ -84,7 +84,7 @@ class Host:
         self.peer_silent_at = float("-inf")
         """When a peer's host last failed to answer. A short outage can fall between two runs of a slow task."""
         self.task_failures = TaskFailures(paths.task_failures, clock)
-        self.probe: dict[str, str] = {"state": "off"}
+        self.probe: dict[str, str] = {"state": "pending"}
         """See `Health.probe`. Other threads read it, so replace it instead of changing it."""
         self.leaving = threading.Event()
         """Set once this instance is to end. It is still a member like any other while it waits for its turn."""

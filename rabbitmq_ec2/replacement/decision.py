@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from rabbitmq_ec2.cluster.takeover import Objection
+
 DOWN_SECONDS = 300.0
 """A node without a broker is left this long to recover by itself: longer than a boot or a broker restart takes."""
 
@@ -22,6 +24,8 @@ class NodeState:
     """Whether its boot is not expected to finish."""
     down_seconds: float = 0.0
     """How long it has been seen not running."""
+    objection: Objection | None = None
+    """Why its peers cannot take over from it."""
 
     @property
     def is_broken(self) -> bool:
@@ -41,7 +45,7 @@ class Decision:
 def decide(nodes: Sequence[NodeState], lock_holder: str | None, leave: int = 0) -> Decision:
     """The next step toward a healthy cluster with at most `leave` outdated nodes.
 
-    A running node is chosen only while all others are healthy. No amount of waiting changes that.
+    A running node is chosen only while all others are healthy and can take over. No amount of waiting changes that.
     """
     outdated = [node for node in nodes if node.is_outdated]
     for node in outdated:
@@ -52,10 +56,13 @@ def decide(nodes: Sequence[NodeState], lock_holder: str | None, leave: int = 0) 
     unhealthy = [node for node in nodes if node.problem]
     if len(outdated) <= leave and not unhealthy:
         return Decision("done")
+    reason = _problems(unhealthy)
     for node in outdated:
         if node.is_running and unhealthy in ([], [node]) and lock_holder in (None, node.name):
-            return Decision("drain", node.name)
-    return Decision("wait", reason=_problems(unhealthy) or f"{lock_holder} holds the maintenance lock")
+            if not node.objection:
+                return Decision("drain", node.name)
+            reason = node.objection.reason
+    return Decision("wait", reason=reason or f"{lock_holder} holds the maintenance lock")
 
 
 def _problems(nodes: Sequence[NodeState]) -> str:

@@ -2,10 +2,12 @@
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Literal
 
 from botocore.exceptions import ClientError
 
+from rabbitmq_ec2.cluster import takeover
 from rabbitmq_ec2.cluster.aws import AwsError, error_code
 from rabbitmq_ec2.cluster.clock import Clock, parse_stamp
 from rabbitmq_ec2.cluster.configuration import LAUNCH, TERMINATE
@@ -66,8 +68,9 @@ class Driver:
         self.nodes = self.observe()
         nodes = {node.name: node for node in self.nodes}
         lock = MaintenanceLock(self._table, "", "", self._clock).read_unexpired()
-        self.states = [self._state(node) for node in nodes.values()]
-        if lock and lock.is_request and any(one.problem for one in self.states if one.name != lock.holder_node):
+        probes = {node.name: node.probe for node in self.nodes if node.probe is not None}
+        self.states = [replace(self._state(one), objection=takeover.objection(one.name, probes)) for one in self.nodes]
+        if lock and lock.is_request and self._must_stay(lock.holder_node):
             MaintenanceLock(self._table, lock.holder_node, lock.holder_instance, self._clock).withdraw_request()
         for node in nodes.values():
             self._release_stopped(node, lock)
@@ -78,12 +81,19 @@ class Driver:
             self._repair(nodes[decision.node])
             decision = Decision("repair", decision.node, f"{decision.node}: replacing it first: {decision.reason}")
         elif decision.action == "drain":
-            is_healthy = lock is None and not nodes[decision.node].problem
+            is_failing = takeover.is_failing(probes.get(decision.node, {}))
+            is_healthy = lock is None and not nodes[decision.node].problem and not is_failing
             if is_healthy and (reason := self._objection()):
                 decision = Decision("wait", reason=reason)
             else:
                 decision = Decision("drain", decision.node, f"{decision.node}: {self._drain(nodes[decision.node])}")
         return decision
+
+    def _must_stay(self, name: str) -> bool:
+        """Whether a peer of this node is unhealthy, or has to be replaced first."""
+        return any(
+            one.objection and one.objection.is_lasting if one.name == name else one.problem for one in self.states
+        )
 
     def _state(self, node: Observation) -> NodeState:
         instance, problem = node.instance, node.problem

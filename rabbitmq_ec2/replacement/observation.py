@@ -14,6 +14,7 @@ from rabbitmq_ec2.cluster.node_table import Table, record
 from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.cluster.releases import FIRST_WITH_READINESS_CHECK, numbers
 from rabbitmq_ec2.cluster.report import Health, Report
+from rabbitmq_ec2.cluster.takeover import Probe
 from rabbitmq_ec2.replacement.old_agents import NO_LEADER
 from rabbitmq_ec2.replacement.templates import Template
 
@@ -64,6 +65,8 @@ class Observation:
     """The newest RabbitMQ version known to have opened its data; empty if none is known."""
     skips_crashed_queues: bool = False
     writes_promptly: bool = False
+    probe: Probe | None = None
+    """None unless its agent reports a broker."""
 
 
 def observe(aws: Clients, table: Table, names: Sequence[str], now: datetime) -> list[Observation]:
@@ -121,8 +124,9 @@ def _observe(
     rabbitmq = last.versions.get("rabbitmq", "") if last else ""
     drains = health is not None and health.drains_on_request
     skips, writes = (health.skips_crashed_queues, health.writes_promptly) if health else (False, False)
+    probe = health.probe if health and "rabbitmq" in health.versions else None
     return Observation(
-        name, Template.of(group), instance, terminating, problem, has_failed, drains, rabbitmq, skips, writes
+        name, Template.of(group), instance, terminating, problem, has_failed, drains, rabbitmq, skips, writes, probe
     )
 
 

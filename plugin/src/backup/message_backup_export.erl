@@ -77,7 +77,8 @@ rounds(Round, Copied, Sink) ->
 logs(Queues) ->
     [{QName, Priority}
      || Q <- Queues, amqqueue:is_durable(Q), not is_pid(amqqueue:get_exclusive_owner(Q)),
-        QName <- [amqqueue:get_name(Q)], get(QName) =/= unreadable, Priority <- message_backup_reader:priorities(Q)].
+        QName <- [amqqueue:get_name(Q)], get(QName) =/= unreadable, not quorum_compat_queue:is_of_probe(QName),
+        Priority <- message_backup_reader:priorities(Q)].
 
 %% A queue that fails is asked once more, in case it was being deleted or was electing a leader.
 sweep(Logs, Look, Sink) ->

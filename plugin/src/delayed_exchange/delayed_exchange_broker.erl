@@ -184,7 +184,7 @@ ensure_queue(XName) -> locked(XName, fun() -> has_queue(XName) orelse declare_qu
 declare_queue(#resource{virtual_host = VHost} = XName, IsFirst) ->
     Args = [{<<"x-queue-type">>, longstr, <<"quorum">>},
             {<<"x-overflow">>, longstr, <<"reject-publish">>},
-            {<<"x-delivery-limit">>, long, -1}],
+            {<<"x-delivery-limit">>, long, -1} | probe_arguments(XName)],
     Q = amqqueue:new(queue_of(XName), none, true, false, none, Args, VHost, #{user => ?INTERNAL_USER},
                      rabbit_quorum_queue),
     case rabbit_queue_type:declare(amqqueue:make_internal(Q, XName), node()) of
@@ -195,6 +195,13 @@ declare_queue(#resource{virtual_host = VHost} = XName, IsFirst) ->
         Other -> rabbit_misc:protocol_error(resource_error, "~ts has no queue for delayed messages: ~0p",
                                             [rabbit_misc:rs(XName), Other])
     end.
+
+%% A probe tests the worker of its own node, and must not pile up messages while that one fails.
+probe_arguments(XName) ->
+    [Argument || quorum_compat_queue:is_of_probe(XName),
+                 Argument <- [{<<"x-quorum-initial-group-size">>, long, 1},
+                              {<<"x-queue-leader-locator">>, longstr, <<"client-local">>},
+                              {<<"x-max-length">>, long, 10}]].
 
 %% RabbitMQ deletes a virtual host's queues, then its exchanges, then the virtual host. A publish in between declares the
 %% delay queue again. RabbitMQ then deletes only its record, and its members keep running and block a later declaration.

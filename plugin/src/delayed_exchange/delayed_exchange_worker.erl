@@ -264,7 +264,9 @@ look(#state{queue = QName, exchange = XName, late = {Minute0, Most, Last}, going
                           A#state{stuck = A#state.stuck + Out};
                      (_, _, A) -> A
                   end, S1#state{stuck = 0, strays = 0, turns = Turns}, S1#state.targets),
-    case {delayed_exchange_broker:exists(XName), S#state.alone} of
+    %% RabbitMQ's health checks report a probe's queue while it exists, because it has one replica.
+    Alone = case quorum_compat_queue:is_of_probe(QName) of true -> 0; false -> S#state.alone end,
+    case {delayed_exchange_broker:exists(XName), Alone} of
         {true, _} -> next(S#state{alone = undefined});
         {false, undefined} -> next(S#state{alone = Now});
         {false, Since} when Now - Since > ?ABANDONED, map_size(Going) =:= 0 ->

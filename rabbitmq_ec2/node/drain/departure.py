@@ -20,12 +20,16 @@ from rabbitmq_ec2.node.drain.hand_over import drain, let_go
 from rabbitmq_ec2.node.drain.outage import Outage
 from rabbitmq_ec2.node.drain.quorum import Quorum
 from rabbitmq_ec2.node.drain.successor import Successor
+from rabbitmq_ec2.node.drain.takeover import takeover_objection
 from rabbitmq_ec2.node.drain.turn import Turn
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.services import BOOT, RABBITMQ
 
 LOCK_LIMIT_SECONDS = 3300.0
 """As long as a deployment waits for one node's replacement."""
+
+TAKEOVER_LIMIT_SECONDS = 1800.0
+"""For peers whose probe fails. It is part of the wait for the lock, which such a peer needs for its own replacement."""
 
 QUORUM_LIMIT_SECONDS = 1800.0
 
@@ -111,11 +115,13 @@ class Departure:
             log.info("maintenance lock released: no replacement instance is expected")
 
     def _wait_for_the_turn(self) -> None:
-        waits = False
+        waits, clock = False, self._host.clock
+        patient_until = clock.monotonic() + TAKEOVER_LIMIT_SECONDS
 
         def attempt() -> str | None:
             nonlocal waits
-            reason = self._turn.attempt()
+            objection = takeover_objection(self._host) if clock.monotonic() < patient_until else None
+            reason = objection.reason if objection else self._turn.attempt()
             if reason and not waits and self._broker_runs():
                 waits = True
                 log.info("accepting connections while waiting to drain")

@@ -9,11 +9,10 @@ from rabbitmq_ec2.cluster.clock import Steady
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.health import no_majority
 from rabbitmq_ec2.cluster.journal import log
+from rabbitmq_ec2.node.availability import ASK_AGAIN_SECONDS, STEADY_SECONDS, is_dead, needed_by_others
 from rabbitmq_ec2.node.drain.request import ISOLATED_SECONDS
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.services import DOWN, RABBITMQ
-from rabbitmq_ec2.node.tasks.broker_restart import needed_by_others
-from rabbitmq_ec2.node.tasks.restart_dead_broker import ASK_AGAIN_SECONDS, STEADY_SECONDS, is_dead
 
 
 class Outage:

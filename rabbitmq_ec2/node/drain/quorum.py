@@ -6,6 +6,7 @@ import contextlib
 
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.health import CatchUp, missing_nodes, named
+from rabbitmq_ec2.cluster.limits import PROBE_VHOST
 from rabbitmq_ec2.node.drain.broken_queues import BrokenQueues
 from rabbitmq_ec2.node.host import Host
 
@@ -44,6 +45,7 @@ class Quorum:
                 size, streams = len(self._host.cluster.node_names), broker.replicated_queues()[1]
                 short = {(stream.vhost, stream.name) for stream in streams if 0 < len(stream.members) < size}
                 short |= broken
-                names = sorted(item["name"] for item in critical if (item["virtual_host"], item["name"]) not in short)
+                keys = {(item["virtual_host"], item["name"]) for item in critical} - short
+                names = sorted(name for vhost, name in keys if vhost != PROBE_VHOST)  # its queues have one replica
                 return f"without this node, these would lose their majority: {named(names)}" if names else None
         return f"await_online_quorum_plus_one: {result.output[-200:] or 'no answer'}"

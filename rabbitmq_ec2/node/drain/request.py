@@ -17,6 +17,7 @@ from rabbitmq_ec2.cluster.lock import DRAINING
 from rabbitmq_ec2.cluster.report import Reporter
 from rabbitmq_ec2.node.drain.hand_over import transfer_leaders
 from rabbitmq_ec2.node.drain.quorum import Quorum
+from rabbitmq_ec2.node.drain.takeover import takeover_objection
 from rabbitmq_ec2.node.host import Host
 
 POLL_SECONDS = 5.0
@@ -63,6 +64,10 @@ class DrainRequest:
         if reason := host.targets.others_missing():
             self._stay()
             return reason
+        if (objection := takeover_objection(host)) and not self._is_out_of_service():
+            if objection.is_lasting:
+                self._register()
+            return objection.reason
         seconds = host.cluster.deregistration_wait_seconds
         if self._serves_until is None:
             log.info("a drain is requested: deregistering from the load balancers")
@@ -88,8 +93,11 @@ class DrainRequest:
         return self._isolated.note(is_isolated) or host.dead_storage.is_due
 
     def _stay(self) -> None:
-        self._serves_until = None
         self._isolated.note(False)
+        self._register()
+
+    def _register(self) -> None:
+        self._serves_until = None
         if self._deregistered.exists() and self._host.targets.register():
             log.info("the drain is postponed: registered with the load balancers again")
             self._deregistered.unlink()

@@ -11,9 +11,9 @@ from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.health import has_majority
 from rabbitmq_ec2.cluster.node_table import Item, record
 from rabbitmq_ec2.cluster.report import Health
+from rabbitmq_ec2.node.availability import RECENT
 from rabbitmq_ec2.node.backup.take import setting, take
 from rabbitmq_ec2.node.host import Host
-from rabbitmq_ec2.node.tasks.broker_restart import RECENT
 
 SCHEDULE_SECONDS = 60.0
 

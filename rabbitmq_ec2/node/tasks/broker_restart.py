@@ -2,25 +2,17 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-
 from rabbitmq_ec2.cluster.aws import AwsError
-from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.journal import log
-from rabbitmq_ec2.cluster.node_table import record
-from rabbitmq_ec2.cluster.report import Health
+from rabbitmq_ec2.node.availability import needed_by_others
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.services import RABBITMQ
-from rabbitmq_ec2.node.tasks.report_health import REPORT_EVERY_SECONDS
 
 REASON = "the agent restarts RabbitMQ"
 
 LONGEST_SECONDS = 900.0
 """How long a restart may hold the maintenance lock, even if the broker does not come back."""
-
-RECENT = timedelta(seconds=3 * REPORT_EVERY_SECONDS)
-"""The age up to which a peer's health report counts as current."""
 
 
 class BrokerRestart:
@@ -79,17 +71,3 @@ class BrokerRestart:
             return self._host.broker().running_nodes().get(self._host.member, False)
         except NotYet:
             return False
-
-
-def needed_by_others(host: Host) -> str:
-    """Why the cluster cannot do without this node, according to the peers' health reports; empty if it can."""
-    for peer in host.peers:
-        item = host.table.get(f"health/{peer}")
-        health = record(Health, item) if item else None
-        if not health or host.clock.now() - parse_stamp(health.updated_at) > RECENT:
-            return f"{peer} has not reported recently"
-        if health.write_ms is None:
-            return f"{peer} cannot write to {health.storage} either"
-        if "rabbitmq" not in health.versions:
-            return f"{peer} does not run RabbitMQ"
-    return ""

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.journal import log
+from rabbitmq_ec2.node.availability import needed_by_others
 from rabbitmq_ec2.node.drain.quorum import Quorum
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.file_locks import CONFIRMED, LOCAL, lock_states, locked_files
 from rabbitmq_ec2.node.machine.services import CONSUL
-from rabbitmq_ec2.node.tasks.broker_restart import REASON, BrokerRestart, needed_by_others
+from rabbitmq_ec2.node.tasks.broker_restart import REASON, BrokerRestart
 
 
 class RegainLocks:

@@ -9,8 +9,8 @@ because it serves nobody by then, and the holder may be waiting for it.
 from __future__ import annotations
 
 from rabbitmq_ec2.cluster.journal import log
+from rabbitmq_ec2.node.availability import needed_by_others
 from rabbitmq_ec2.node.host import Host
-from rabbitmq_ec2.node.tasks.broker_restart import needed_by_others
 
 
 class ReplaceInstance:

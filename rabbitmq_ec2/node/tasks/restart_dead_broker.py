@@ -14,27 +14,10 @@ from rabbitmq_ec2.cluster.clock import Steady
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.loopback import listens
 from rabbitmq_ec2.cluster.protocols import AMQP
+from rabbitmq_ec2.node.availability import ASK_AGAIN_SECONDS, STEADY_SECONDS, is_dead
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.services import RABBITMQ
 from rabbitmq_ec2.node.tasks.broker_restart import BrokerRestart
-
-STEADY_SECONDS = 20.0
-"""How long the broker must be unavailable before the query. It also is while it drains, starts or pauses."""
-
-ASK_AGAIN_SECONDS = 60.0
-"""The least time between queries, each of which costs 1.5 s of CPU."""
-
-ASK_LIMIT_SECONDS = 60.0
-
-QUESTION = """
-IsBusy = rabbit:is_booting() orelse whereis(rabbit_outside_app_process) =/= undefined,
-HasMetadata = rabbit_khepri:get_feature_state() =/= enabled orelse whereis(rabbit_khepri:get_store_id()) =/= undefined,
-{IsBusy, rabbit:is_running(), whereis(ra_log_wal) =/= undefined andalso HasMetadata}.
-"""
-"""Whether RabbitMQ is starting or paused in a minority, whether it runs, and whether its Raft log and metadata store
-run. It abandons either permanently after a few consecutive failed writes (`ra_log_wal_sup.erl`)."""
-
-DEAD = ("{false,false,false}", "{false,false,true}", "{false,true,false}")
 
 
 class RestartDeadBroker:
@@ -60,9 +43,3 @@ class RestartDeadBroker:
 
     def _is_active(self) -> bool:
         return self._host.services.state(RABBITMQ) == "active"
-
-
-def is_dead(host: Host) -> bool:
-    """Whether RabbitMQ itself says that it has stopped for good inside its running Erlang VM."""
-    answer = host.run(["rabbitmqctl", "eval", QUESTION], limit=ASK_LIMIT_SECONDS)
-    return answer.ok and answer.output.strip() in DEAD

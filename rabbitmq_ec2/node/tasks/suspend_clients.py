@@ -16,9 +16,9 @@ from rabbitmq_ec2.cluster.health import has_majority
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.loopback import listens
 from rabbitmq_ec2.cluster.protocols import AMQP, PORTS
+from rabbitmq_ec2.node.availability import needed_by_others
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.services import RABBITMQ
-from rabbitmq_ec2.node.tasks.broker_restart import needed_by_others
 
 DISTRIBUTION_PORT = 25672
 CONNECT_SECONDS = 1.0

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 from pydantic import BaseModel, BeforeValidator, Field, ValidationError, ValidationInfo, field_validator
 
+from rabbitmq_ec2.cluster.broker import without_probe
 from rabbitmq_ec2.settings.findings import field_name, file_error
 from rabbitmq_ec2.settings.text_file import read_text
 
@@ -131,6 +132,7 @@ def parse_export(data: object, source: object, vhost: str | None = None) -> Expo
     """`vhost` is for entries that name none. Raises EnvironmentErrors, which quote no value."""
     try:
         json.dumps(data, ensure_ascii=False).encode()
+        data = without_probe("definitions", data)
         export = Export.model_validate(_placed(data, source, vhost) if isinstance(data, dict) else data)
     except UnicodeEncodeError as error:
         raise file_error(source, f"{error.object[error.start]!a} is not valid Unicode", _REMEDY) from None

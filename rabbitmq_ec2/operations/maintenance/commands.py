@@ -22,8 +22,7 @@ from rabbitmq_ec2.operations.maintenance.repair import (
 from rabbitmq_ec2.operations.maintenance.replace import (
     end,
     find,
-    objections,
-    remedied_by_replacing,
+    objections_to_replacing,
     to_replace,
     wait_until_ready_again,
     wait_until_replaced,
@@ -87,7 +86,7 @@ def node_terminate(
     deployment = Deployment(find_environment(env))
     seen = survey(deployment)
     found = find(seen.nodes, node)
-    against = objections(seen, but=remedied_by_replacing(seen, found))
+    against = objections_to_replacing(seen, found)
     say = progress_to(as_json)
     if against and not force:
         raise OperationError(

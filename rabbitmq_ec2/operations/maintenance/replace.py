@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from botocore.exceptions import ClientError
 
+from rabbitmq_ec2.cluster import takeover
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
 from rabbitmq_ec2.operations.clients.retries import poll
@@ -46,6 +47,15 @@ def objections(seen: Survey, but: Sequence[str] = ()) -> list[str]:
         found.append("the alarms cannot be read")
     unimportant = (*OF_APPLICATIONS, *OF_SELF_CHECKS, "-stale-backup-", *but)
     return found + [f"alarm {what}" for what in seen.alarms or () if not any(name in what for name in unimportant)]
+
+
+def objections_to_replacing(seen: Survey, node: Node) -> list[str]:
+    """What speaks against replacing this node now. No alarm does if its probe fails: that fault can cause any."""
+    probes = {name: told.probe for name, told in seen.current_health().items() if "rabbitmq" in told.versions}
+    is_failing = takeover.is_failing(probes.get(node.name, {}))
+    found = objections(seen, but=seen.alarms or () if is_failing else remedied_by_replacing(seen, node))
+    objection = takeover.objection(node.name, probes)
+    return [*found, objection.reason] if objection and objection.is_lasting else found
 
 
 def remedied_by_replacing(seen: Survey, node: Node) -> tuple[str, ...]:

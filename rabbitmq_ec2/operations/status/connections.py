@@ -12,7 +12,7 @@ TOLERANCE = 0.2
 
 def client_connections(broker: Broker, members: Iterable[str]) -> dict[str, dict[str, str]]:
     """Users by member and connection name, without the broker's own (shovels, federation). Raises Unreachable."""
-    listed = broker.get("connections?columns=name,node,type,user", list)
+    listed = broker.get("connections?columns=name,node,type,user,vhost", list)
     found: dict[str, dict[str, str]] = {member: {} for member in members}
     for item in listed:
         if item.get("node") in found and item.get("type") != "direct":

@@ -7,18 +7,18 @@ import pika
 from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import ChannelClosedByBroker, NackError
 
+from rabbitmq_ec2.cluster.amqp import Endpoint
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, operator_policies
+from rabbitmq_ec2.cluster.probe import CLOCK_SKEW_SECONDS, probe
 from rabbitmq_ec2.cluster.protocols import PROTOCOLS
+from rabbitmq_ec2.operations.clients.broker import amqp_parameters
 from rabbitmq_ec2.operations.status.survey import BrokerView
-from rabbitmq_ec2.operations.verify.sandbox import CheckError, Sandbox, require
+from rabbitmq_ec2.operations.verify.sandbox import TAG, CheckError, Sandbox, require
 from rabbitmq_ec2.settings.live_settings import declarations
 
 _PLAIN = ("http:", *(f"{protocol.plain.scheme}:" for protocol in PROTOCOLS))
 
 BODIES = [str(number) for number in range(20)]
-
-CLOCK_SKEW_SECONDS = 0.1
-"""Tolerated between the node that accepts a delayed message and the one that routes it."""
 
 
 class Delivery(NamedTuple):
@@ -35,6 +35,16 @@ def tls(box: Sandbox) -> str | None:
         plain = [url for url in box.deployment.endpoints().values() if url.startswith(_PLAIN)]
     verified = "the AMQP certificate is valid; " if box.deployment.environment.access.amqp.tls else ""
     return f"{verified}not encrypted: {', '.join(plain)}" if plain else None
+
+
+def service(box: Sandbox) -> None:
+    """Runs the checks of the nodes' probe through the load balancer."""
+    to = amqp_parameters(box.deployment, box.vhost, TAG, prefer_tls=True)
+    user, tls = box.deployment.credentials("administrator"), to.ssl_options
+    secured = (tls.context, tls.server_hostname) if tls else (None, None)
+    endpoint = Endpoint(to.host, to.port, box.vhost, user.username, user.password, *secured)
+    with box.channel():  # waits until the virtual host is ready
+        probe(endpoint, "probe", delays=box.has_plugin)
 
 
 def quorum_queues(box: Sandbox) -> None:

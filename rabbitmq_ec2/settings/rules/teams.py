@@ -60,6 +60,8 @@ def definitions_are_unambiguous(environment: Environment) -> Iterator[Violation]
     """Two declarations of one object would overwrite each other forever."""
     for name, vhost in environment.virtual_hosts.items():
         yield from _fits(("virtual_hosts", name), name)
+        if name == limits.PROBE_VHOST:
+            yield Violation(("virtual_hosts", name), _RESERVED, "Rename it.")
         for policy in RESERVED_POLICIES & vhost.policies.keys():
             yield Violation(("virtual_hosts", name, "policies", policy), _RESERVED, "Rename it.")
         for kind in ("exchanges", "queues", "bindings"):

@@ -3,13 +3,16 @@
 import os
 import sys
 import time
+from datetime import UTC, datetime, timedelta
 
 import pika
 import pytest
 
 from rabbitmq_ec2.lab.control import ask
+from rabbitmq_ec2.operations import logs
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Credentials
+from rabbitmq_ec2.operations.status.survey import survey
 from tests.lab.amqp_client import connected, consume, publish
 from tests.lab.apart.checkouts import deployed, templates, under_traffic
 from tests.lab.deployed import wait_until_ready
@@ -86,6 +89,16 @@ def assert_delayed(lab, stored_at):
             arrived.update(consume(channel, "due", 1))
 
 
+def assert_probe_was_quiet(lab):
+    deadline = time.monotonic() + 120
+    while [one.probe["state"] for one in survey(lab.deployment).current_health().values()] != ["passing"] * 3:
+        assert time.monotonic() < deadline, "not all probes pass"
+        time.sleep(3)
+    lines = logs.read(lab.deployment, logs.Search(service="agent"), datetime.now(UTC) - timedelta(hours=1)).values()
+    assert lines
+    assert [line.message for line in lines if "the probe is failing" in line.message] == []
+
+
 def identities(lab):
     """What users and their stacks refer to: logical ids, stateful resources, exports and SSM parameters."""
     cloudformation = lab.deployment.aws.cloudformation
@@ -134,6 +147,7 @@ def test_a_release_rolls_to_the_working_tree_under_traffic_also_after_a_rollback
         assert_stored(lab)
         assert_delayed(lab, stored_at)
         assert before - identities(lab) == set()
+        assert_probe_was_quiet(lab)
         print(f"{len(publisher.account.confirmed)} confirmed, longest gap {publisher.account.longest_gap:.1f} s")
 
 

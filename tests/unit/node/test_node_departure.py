@@ -431,3 +431,27 @@ def test_leaders_are_transferred_first_and_the_drain_follows_in_any_case(scene, 
     assert scene.leave()
     last_words = [call[-1] for call in scene.world.programs.calls]
     assert last_words[last_words.index("drain") - 1] == TRANSFER_LEADERS
+
+
+def probes(scene, **failing):
+    """Keep all nodes' health reports current. A keyword is a node's last letter, and names its failing function."""
+    for node in (NODE, *PEERS):
+        function = failing.get(node[-1])
+        probe = {"state": "failing", "function": function, "error": "x"} if function else {"state": "passing"}
+        report = {"instance_id": "i", "updated_at": "2099-01-01T00:00:00+00:00", "versions": {"rabbitmq": "4.3.6"}}
+        scene.world.dynamodb.put(f"health/{node}", **report, probe=probe)
+
+
+def test_a_terminating_node_serves_on_and_leaves_the_lock_to_a_peer_whose_probe_fails(scene):
+    seen = []
+    probes(scene, b="confirms")
+    scene.world.clock.later(600, lambda: seen.append((scene.holder, scene.done)))
+    assert scene.leave()
+    assert seen == [(None, ["stop boot", "register"])]
+    assert departure.TAKEOVER_LIMIT_SECONDS <= scene.world.clock.passed < departure.LOCK_LIMIT_SECONDS
+
+
+def test_a_terminating_node_with_the_same_fault_as_its_peers_leaves_at_once(scene):
+    probes(scene, a="confirms", b="confirms", c="confirms")
+    assert scene.leave()
+    assert scene.world.clock.passed < 60

@@ -2,12 +2,14 @@
 
 import pytest
 
+from rabbitmq_ec2.cluster.broker import WITHOUT_MEMBER
 from rabbitmq_ec2.cluster.commands import Result
+from rabbitmq_ec2.cluster.limits import PROBE_VHOST
 from rabbitmq_ec2.cluster.lock import DRAINING, LOCK, REQUEST_LIFETIME, MaintenanceLock
 from rabbitmq_ec2.node.drain.hand_over import TRANSFER_LEADERS
 from rabbitmq_ec2.node.tasks.leave_cluster import LeaveCluster
 from tests.unit.node.fakes import THROTTLED
-from tests.unit.node.test_node_departure import STOP, Scene
+from tests.unit.node.test_node_departure import CHECK, STOP, Scene, probes
 from tests.unit.node.world import ME, NODE, PEERS
 
 
@@ -111,3 +113,25 @@ def test_a_request_for_another_instance_of_the_node_is_ignored(scene):
     assert MaintenanceLock(scene.host.table, NODE, "i-before", scene.world.clock).request_drain()
     run(scene, 30, renewed=False)
     assert scene.done == []
+
+
+def test_a_peer_whose_probe_begins_to_fail_postpones_the_drain(scene):
+    scene.world.cluster_runs(NODE, PEERS[0])
+    run(scene, 10)
+    scene.world.cluster_runs(NODE, *PEERS)
+    probes(scene, c="dead-lettering")
+    run(scene, 600)
+    assert scene.done == ["deregister", "register"]
+    assert "its probe of dead-lettering is failing" in scene.report["detail"]
+    probes(scene)
+    run(scene, 10)
+    assert "drain" in scene.done
+
+
+def test_a_queue_that_the_probe_left_behind_holds_back_no_drain(scene):
+    scene.world.programs.react(*CHECK, reaction=lambda _: Result(69, ""))
+    left = {"virtual_host": PROBE_VHOST, "name": NODE, "type": "rabbit_quorum_queue"}
+    scene.world.loopback.on(f"GET /api/{WITHOUT_MEMBER}", {"queues": [left]}, status=503)
+    assert scene.host.broker().without_member() == []
+    run(scene, 10)
+    assert "drain" in scene.done

@@ -2,9 +2,9 @@
 
 import pytest
 
+from rabbitmq_ec2.node.availability import QUESTION
 from rabbitmq_ec2.node.drain.departure import LOCK_LIMIT_SECONDS
 from rabbitmq_ec2.node.machine.services import RABBITMQ
-from rabbitmq_ec2.node.tasks.restart_dead_broker import QUESTION
 from tests.unit.node.test_node_departure import Scene
 from tests.unit.node.world import NODE
 

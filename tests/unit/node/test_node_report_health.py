@@ -36,7 +36,7 @@ def test_a_healthy_node_tells_its_latency_its_consul_and_its_versions(world: Wor
         "drains_on_request": True,
         "skips_crashed_queues": True,
         "failing_tasks": {},
-        "probe": {"state": "off"},
+        "probe": {"state": "pending"},
         "storage": "EFS",
         "volume": {},
         "mounted": True,

@@ -15,7 +15,13 @@ from rabbitmq_ec2.cluster.lock import Lock
 from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.cluster.report import Health, QueueReport, Report
 from rabbitmq_ec2.operations.clients.nodes import Node
-from rabbitmq_ec2.operations.maintenance.replace import OF_ROTATIONS, objections, remedied_by_replacing, to_replace
+from rabbitmq_ec2.operations.maintenance.replace import (
+    OF_ROTATIONS,
+    objections,
+    objections_to_replacing,
+    remedied_by_replacing,
+    to_replace,
+)
 from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
 from rabbitmq_ec2.operations.status.screen import status_screen
 from rabbitmq_ec2.operations.status.survey import BrokerView, Finding, Survey, read_alarms, without_deleted
@@ -288,6 +294,12 @@ def test_a_probe_that_fails_everywhere_is_named_and_lets_a_roll_deploy_the_fix()
     assert "Probe   failing on 3 of 3 nodes" in screen_of(seen)
     assert objections(seen) == []
     assert remedied_by_replacing(seen, node(0))
+
+
+def test_only_the_node_whose_probe_fails_may_be_terminated_and_no_alarm_stops_that():
+    told = {name: health(n, probe={} if n else FAILING, versions={"rabbitmq": "4"}) for n, name in enumerate(NAMES)}
+    assert objections_to_replacing(survey(health=told, alarms=["mq-delayed-messages-late: "]), node(0)) == []
+    assert "mq-a cannot take over from mq-b" in objections_to_replacing(survey(health=told), node(1))[0]
 
 
 @pytest.mark.parametrize(

@@ -59,6 +59,8 @@ class Model(ManualClock):
         self.crashes = 0
         self.queue_reason = lambda: None
         """What the agents of release 0.4, which the content `old` has, wait for. Newer agents wait for no queue."""
+        self.broken = {}
+        """The function that fails, by content and node."""
         self.write_ms = dict.fromkeys(NAMES, 3)
         self.status, self.is_dead = "UPDATE_COMPLETE", False
         self.breaches, self.stopped = [], []
@@ -208,6 +210,7 @@ class Model(ManualClock):
             versions = {"rabbitmq": self.rabbitmq[content]} if self._answers(machine) else {}
             health = {"instance_id": machine.id, "updated_at": self.stamp(), "versions": versions}
             health |= {"write_ms": self.write_ms[machine.node], "skips_crashed_queues": content != "old"}
+            health["probe"] = self._probe(machine)
             self._write(f"health/{machine.node}", **health, drains_on_request=not is_old)
         if machine.state == "Terminating:Wait":
             is_late = self.passed > machine.terminating_since + 3300
@@ -223,6 +226,13 @@ class Model(ManualClock):
                 machine.runs, machine.has_left = False, True
                 self._begin_termination(machine)
 
+    def _probe(self, machine):
+        function = self.broken.get((self.contents[machine.version], machine.node))
+        if not function:
+            return {"state": "passing"}
+        is_known = self.passed >= machine.launched + 200  # after its boot has finished
+        return {"state": "failing", "function": function, "error": "x"} if is_known else {"state": "pending"}
+
     def _drain_request(self, machine):
         host = SimpleNamespace(
             node=machine.node,
@@ -232,7 +242,7 @@ class Model(ManualClock):
             lock=self._lock(machine),
             targets=Targets(self, [GROUP], machine.id),
             paths=SimpleNamespace(run=self._directory / machine.id, deregistered=self._directory / machine.id / "left"),
-            cluster=SimpleNamespace(deregistration_wait_seconds=60),
+            cluster=SimpleNamespace(deregistration_wait_seconds=60, node_names=NAMES),
             run=lambda *_, **__: Result(0, ""),
             member="",
             peers=[],

@@ -1,0 +1,45 @@
+"""Whether a node's peers can take over its queues and clients, according to the probes.
+
+The node that serves least may always go first. So a fault on all nodes does not keep anyone from replacing them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from rabbitmq_ec2.cluster.probe import FUNCTIONS
+
+Probe = Mapping[str, str]
+"""See `Health.probe`."""
+
+
+class Objection(NamedTuple):
+    reason: str
+    is_lasting: bool
+    """False if a peer's result is merely pending, which takes about a minute at most."""
+
+
+def objection(node: str, probes: Mapping[str, Probe]) -> Objection | None:
+    """Why `node` must not be drained now. `probes` has the nodes whose broker answers; other checks cover the rest."""
+    if node not in probes:
+        return None
+    peers = {name: probe for name, probe in probes.items() if name != node}
+    for name, probe in peers.items():
+        if _working(probe) < _working(probes[node]):
+            return Objection(f"{name} cannot take over from {node}: its probe of {probe['function']} is failing", True)
+    for name, probe in peers.items():
+        if probe.get("state") == "pending":
+            return Objection(f"the probe of {name} has no result yet", False)
+    return None
+
+
+def is_failing(probe: Probe) -> bool:
+    return probe.get("state") == "failing"
+
+
+def _working(probe: Probe) -> int:
+    """How many functions are not known to fail. One that a later release has added counts as the last."""
+    if not is_failing(probe):
+        return len(FUNCTIONS) + 1
+    return FUNCTIONS.index(probe["function"]) if probe["function"] in FUNCTIONS else len(FUNCTIONS)
