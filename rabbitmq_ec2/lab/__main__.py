@@ -216,10 +216,11 @@ def alarms(
         bool | None,
         typer.Option("--at-once/--as-deployed", help="Fire alarms after one breaching minute, or as deployed."),
     ] = None,
+    forget: Annotated[str, typer.Option(help="Delete this metric's data first, so that its alarms start over.")] = "",
 ) -> None:
     """Show alarm states, evaluated once a minute."""
     table = plain_table("alarm", "state", "why")
-    for alarm in ask(paths_of(env), "alarms", at_once=at_once):
+    for alarm in ask(paths_of(env), "alarms", at_once=at_once, forget=forget):
         table.add_row(alarm["name"], alarm["state"], alarm["reason"][:120])
     console.print(table)
 

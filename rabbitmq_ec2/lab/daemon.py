@@ -63,7 +63,7 @@ class Daemon:
             "ping": lambda _: [self._paths.region, self._paths.endpoint_port],
             "status": lambda _: self._status(),
             "mail": lambda _: [asdict(mail) for mail in self._emulator.mails()],
-            "alarms": lambda request: self._alarms(request["at_once"]),
+            "alarms": lambda request: self._alarms(request["at_once"], request.get("forget")),
             "vault-jobs": lambda _: self._emulator.run_vault_jobs(),
             "api-faults": lambda request: api_faults.switch(request["seed"]),
             "efs-credits": lambda request: self._emulator.leave_credits(request["gib"] * 1024**3),
@@ -107,7 +107,9 @@ class Daemon:
         log.info(what)
         self._host_files.progress = what
 
-    def _alarms(self, at_once: bool | None) -> list[dict[str, str]]:
+    def _alarms(self, at_once: bool | None, forget: str | None) -> list[dict[str, str]]:
+        if forget:
+            self._emulator.forget_metric(forget)
         if at_once is not None:
             self._emulator.alarms_at_once = at_once
         return [asdict(alarm) for alarm in self._emulator.alarms()]

@@ -231,6 +231,14 @@ class Emulator:
             backup.run_plans(self.region, now := datetime.fromtimestamp(60 * minute, UTC))
             s3.expire_versions(now)
 
+    def forget_metric(self, name: str) -> None:
+        """Delete a metric's data and clear its alarms, as if it had been quiet for a long time."""
+        with self._lock:
+            self._cloudwatch.metric_data = [datum for datum in self._cloudwatch.metric_data if datum.name != name]
+            for alarm in self._cloudwatch.alarms.values():
+                if alarm.metric_name == name and alarm.state_value == "ALARM":
+                    alarm.update_state("its data was deleted", "{}", "OK")
+
     def run_vault_jobs(self) -> list[str]:
         """Do now what happens each morning: staging, backup jobs and copy jobs. Returns what went wrong."""
         with self._lock:

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from rabbitmq_ec2.operations.drill.clients import PLAN
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Fault
 from rabbitmq_ec2.operations.drill.faults.backups import lose_queues, restore_vhost, ten_backups
@@ -36,6 +37,7 @@ from rabbitmq_ec2.operations.drill.faults.outage import (
 )
 from rabbitmq_ec2.operations.drill.faults.random_rounds import random_rounds
 from rabbitmq_ec2.operations.drill.faults.replacement import roll, roll_at_once, roll_undrained, two_alive
+from rabbitmq_ec2.operations.drill.faults.service import break_service
 from rabbitmq_ec2.operations.drill.faults.total_loss import lose_everything, retain_backups
 from rabbitmq_ec2.operations.drill.faults.volumes import detach_slowly, hold_volume, never_attach
 from rabbitmq_ec2.settings.environment import Environment
@@ -47,7 +49,8 @@ class Drill:
 
     `in_aws`: may also run in AWS, because it is a routine operation. `max_gap`: the longest time in seconds without a
     publisher confirm for a client that knows every node's address; `max_balanced_gap`: for one that uses the load
-    balancer. `min_rate`: the share of their usual confirm rate that clients keep during the fault.
+    balancer. `min_rate`: the share of their usual confirm rate that clients keep during the fault. With a
+    `max_gap` clients are served throughout, so no probe may fail.
     """
 
     name: str
@@ -71,6 +74,8 @@ class Drill:
     """`efs` or `ebs`, if the drill needs that kind of storage."""
     expected_crashes: Sequence[str] = ()
     """Regular expressions for the crash reports that the fault causes on purpose. Any other fails the drill."""
+    rate: float = PLAN.rate
+    """Messages a second from each publisher."""
 
     def misfit(self, environment: Environment) -> str | None:
         """Why the drill cannot run on this environment's storage; None if it can."""
@@ -110,6 +115,7 @@ HEALS = NOTHING_LOST
 UNNOTICED = "no client impact"
 WAITS = f"the replacement waits and says why; {NOTHING_LOST}"
 GIVES_UP = f"it requests a replacement; {NOTHING_LOST}"
+REPORTED = "`status` names the node and the function within 2 minutes, and an alarm fires within 10"
 RESTORED = "what was confirmed before the backup is restored once; no impact on other clients"
 
 DRILLS: Sequence[Drill] = (
@@ -153,6 +159,8 @@ DRILLS: Sequence[Drill] = (
         move_leads_while_zone_is_out,
     ),
     Drill("queue-no-leader", "a queue without a leader for 60 s", HEALS, stop_queue_members(60)),
+    Drill("break-service-one", "one running broker loses each function in turn", REPORTED, break_service(1), rate=2),
+    Drill("break-service-all", "all running brokers lose each function in turn", REPORTED, break_service(3), rate=2),
     Drill(
         "full-queue",
         "a queue without a consumer fills up to its cap",

@@ -14,6 +14,7 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from rabbitmq_ec2.cluster.takeover import is_failing
 from rabbitmq_ec2.operations import logs
 from rabbitmq_ec2.operations.clients.cdk import PROJECT
 from rabbitmq_ec2.operations.clients.deployment import Deployment
@@ -65,6 +66,8 @@ class WatchedCluster:
         """When each instance was, by instance id."""
         self.alarms: dict[str, float] = {}
         """When each alarm was first seen in effect, by its name without the cluster's."""
+        self.failed_probes: dict[str, str] = {}
+        """The first failure that each node's probe reported."""
         self.figures: dict[str, float] = {}
         self.accounts: dict[str, History] = {}
         """For the report: what a fault measured, and the traffic that it brought."""
@@ -199,6 +202,10 @@ class WatchedCluster:
             with suppress(BotoCoreError, ClientError, OperationError):
                 for alarm in read_alarms(self.deployment):
                     self.alarms.setdefault(alarm.partition(":")[0].removeprefix(prefix), time.time())
+                for item in NodeTable(self.deployment).items([f"health/{name}" for name in self.names]).values():
+                    if is_failing(probe := item.get("probe", {})):
+                        node = item["id"].removeprefix("health/")
+                        self.failed_probes.setdefault(node, f"{probe['function']}: {probe['error']}")
 
     def _broker_answered(self, answer: dict[str, Any]) -> None:
         self._view.brokers[answer["node"]] = BrokerAnswer.parse(answer)

@@ -39,7 +39,7 @@ def run_drill(
             drill.prepare(cluster)
         if drill.replaces_cluster:
             return _replace_cluster(cluster, Result(drill, options, began=time.time()))
-        traffic = Traffic(cluster, all_types=drill.cuts_power)
+        traffic = Traffic(cluster, rate=drill.rate, all_types=drill.cuts_power)
         result = Result(drill, options, began=time.time())
         traffic.start()
         try:
@@ -58,6 +58,8 @@ def run_drill(
         result.samples = [sample for sample in cluster.samples if sample.at >= result.began]
         result.ended = time.time()
         result.judge()
+        if drill.max_gap is not None:
+            result.failures += [f"the probe of {node} failed: {why}" for node, why in cluster.failed_probes.items()]
         _check_logs(cluster, result)
         if drill.clean_up:
             drill.clean_up(cluster)

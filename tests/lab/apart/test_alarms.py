@@ -27,6 +27,7 @@ from rabbitmq_ec2.node.machine.paths import Paths
 from rabbitmq_ec2.operations.clients.nodes import read_nodes
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.drill.faults.outage import MEMBER
+from rabbitmq_ec2.operations.drill.faults.repairs import REPAIRS_OFF
 from rabbitmq_ec2.operations.rotate.run import Rotations
 from rabbitmq_ec2.operations.status.survey import survey
 from rabbitmq_ec2.settings.load import load_environment
@@ -231,6 +232,8 @@ def test_every_alarm_goes_off_by_its_cause_and_tells_somebody_once(alarmed: Lab)
     by_node = dict(zip((f"rabbit@{node.name}" for node in lab.environment.nodes), (a, b, c), strict=True))
     last = by_node.pop(leader)  # were it the first, the two others would elect another one
     members = [*list(by_node.values())[:1], last]
+    for host in members:
+        host.run(["rabbitmqctl", "eval", REPAIRS_OFF])
     tell_members(lab, "stop_server", members)
     watch.until({"ALARM: crashed-queues"})
     tell_members(lab, "stop_server", members, "{shop_unroutable, node()}")  # in two virtual hosts, it is an outage

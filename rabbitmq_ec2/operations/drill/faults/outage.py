@@ -6,6 +6,7 @@ import time
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Fault, Options
 from rabbitmq_ec2.operations.drill.faults.loss import power_cut
+from rabbitmq_ec2.operations.drill.faults.repairs import without_repairs
 from rabbitmq_ec2.operations.drill.traffic import PREFIX
 from rabbitmq_ec2.operations.errors import OperationError
 
@@ -188,12 +189,13 @@ def stop_queue_members(seconds: float) -> Fault:
             for node in nodes:
                 cluster.lab.run_on(node, "rabbitmqctl", "eval", f"ra:{function}(quorum_queues, {MEMBER % queue}).")
 
-        try:
-            tell("stop_server")
-            cluster.mark(f"queue {queue} has one member left of three")
-            time.sleep(seconds)
-        finally:
-            tell("restart_server")
+        with without_repairs(cluster):
+            try:
+                tell("stop_server")
+                cluster.mark(f"queue {queue} has one member left of three")
+                time.sleep(seconds)
+            finally:
+                tell("restart_server")
         cluster.mark(f"queue {queue} has its members again")
 
     return fault
