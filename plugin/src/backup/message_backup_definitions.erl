@@ -103,7 +103,9 @@ add_queue(#{<<"durable">> := Durable, <<"auto_delete">> := AutoDelete} = Item, U
     Arguments = rabbit_amqqueue:augment_declare_args(VHost, Durable, false, AutoDelete, lists:filter(fun is_valid/1, arguments(Item))),
     rabbit_amqqueue:exists(Name) orelse done(rabbit_amqqueue:declare(Name, Durable, AutoDelete, Arguments, none, User)).
 
-%% The stream protocol accepts a maximum age without a unit, which has no effect. A declaration refuses it.
+%% The stream protocol accepts a maximum age without a unit, and negative sizes. A declaration refuses them.
+is_valid({Key, _, Size}) when is_integer(Size), Size < 0 ->
+    not lists:member(Key, [<<"x-stream-max-segment-size-bytes">>, <<"x-max-length-bytes">>]);
 is_valid({<<"x-max-age">>, longstr, Age}) -> is_integer(rabbit_amqqueue:check_max_age(Age));
 is_valid(_) -> true.
 

@@ -46,6 +46,8 @@ amqp091|queue|x-consumer-timeout|long {NEVER}|backup|headers|quorum|amqp091
 amqp091|queue|x-mine|mixed table|direct|headers|quorum|amqp091
 amqp091|queue|x-stream-max-segment-size-bytes|long 0|direct|headers|stream|amqp091
 stream|queue|max-age|30|backup|headers|stream|amqp091
+stream|queue|stream-max-segment-size-bytes|-1|backup|headers|stream|amqp091
+mqtt|user-property|x-delay|{NEVER}|rejected-classic|delayed|quorum|mqtt
 http|queue|x-delayed-retry-min|number {NEVER}|direct|headers|quorum|amqp091
 http|policy|message-ttl|number {NEVER}|direct|headers|quorum|amqp091
 http|policy|expires|number {NEVER}|direct|headers|classic|amqp091

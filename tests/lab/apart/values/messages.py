@@ -85,7 +85,7 @@ class Route:
                     reader.accept()
                     self._check_not_early(case)
                     if case.reader == "mqtt":
-                        self._take_copy(case)
+                        self._take_copy(case, body)
 
     def _hop(self, case, body, parts):
         """Whether the message has gone on from the source queue."""
@@ -126,11 +126,14 @@ class Route:
         if is_delay and MINUTE < (case.value.number or 0) <= longest:
             raise BrokenError("a numeric x-delay did not delay")
 
-    def _take_copy(self, case):
-        """An MQTT subscriber has a queue of its own."""
+    def _take_copy(self, case, body):
+        """An MQTT subscriber has a queue of its own, which an MQTT publisher reaches without the delayed exchange."""
         deadline = time.monotonic() + PATIENCE
         with self.team.client("amqp091") as client:
             while not client.purge(self.target) and not may_expire(case):
+                is_delayed = case.key == "x-delay" and (case.value.number or 0) > MINUTE
+                if is_delayed and DELAYED + self.name in self.team.backed_up(body):
+                    return
                 if time.monotonic() > deadline:
                     raise BrokenError("a confirmed message did not arrive in the target queue")
                 time.sleep(0.02)
