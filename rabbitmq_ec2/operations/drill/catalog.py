@@ -106,6 +106,8 @@ def efs_drill(name: str, description: str, expected: str, mode: str, count: int,
 
 
 loss_drill = partial(Drill, cuts_power=True)
+service_drill = partial(Drill, rate=2, expected_crashes=(r"shutdown_error reason: killed .*\{id,channel\}",))
+"""RabbitMQ kills a channel that is still held after its client has given up."""
 volume_drill = partial(Drill, cuts_power=True, storage="ebs")
 
 NOTHING_LOST = "recovers automatically; quorum queues lose no confirmed message"
@@ -159,8 +161,8 @@ DRILLS: Sequence[Drill] = (
         move_leads_while_zone_is_out,
     ),
     Drill("queue-no-leader", "a queue without a leader for 60 s", HEALS, stop_queue_members(60)),
-    Drill("break-service-one", "one running broker loses each function in turn", REPORTED, break_service(1), rate=2),
-    Drill("break-service-all", "all running brokers lose each function in turn", REPORTED, break_service(3), rate=2),
+    service_drill("break-service-one", "one running broker loses each function in turn", REPORTED, break_service(1)),
+    service_drill("break-service-all", "all running brokers lose each function in turn", REPORTED, break_service(3)),
     Drill(
         "full-queue",
         "a queue without a consumer fills up to its cap",
