@@ -22,6 +22,9 @@ from rabbitmq_ec2.node.host import Host
 
 POLL_SECONDS = 5.0
 
+TRANSFERRED_SECONDS = 120.0
+"""For which a leader transfer counts. Under traffic the check after it takes several polls, but new leaders gather."""
+
 ISOLATED_SECONDS = 60.0
 """Far longer than the load balancers take to notice that it is the peers that have failed."""
 
@@ -34,7 +37,7 @@ class DrainRequest:
         self._report = Reporter(host.table, f"departure/{host.node}", host.instance_id, host.clock)
         self._deregistered = host.paths.deregistered
         self._serves_until: float | None = None
-        self._polled_at = float("-inf")
+        self._polled_at = self._transferred_at = float("-inf")
         self._isolated = Steady(host.clock, ISOLATED_SECONDS)
 
     def is_accepted(self) -> bool:
@@ -79,9 +82,11 @@ class DrainRequest:
             return f"the load balancer may send new connections for {seconds} s"
         if self._is_out_of_service():
             return None
-        if reason := self._quorum.missing():
-            return reason
-        transfer_leaders(host)
+        if host.clock.monotonic() - self._transferred_at > TRANSFERRED_SECONDS:
+            if reason := self._quorum.missing():
+                return reason
+            transfer_leaders(host)
+            self._transferred_at = host.clock.monotonic()
         # The transfer can take a minute, and a peer may have failed meanwhile.
         return self._quorum.missing() or host.targets.others_missing()
 
@@ -97,7 +102,7 @@ class DrainRequest:
         self._register()
 
     def _register(self) -> None:
-        self._serves_until = None
+        self._serves_until, self._transferred_at = None, float("-inf")
         if self._deregistered.exists() and self._host.targets.register():
             log.info("the drain is postponed: registered with the load balancers again")
             self._deregistered.unlink()

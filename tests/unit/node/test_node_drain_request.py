@@ -1,5 +1,7 @@
 """The agent drains on request only while both peers are healthy, and then has its instance replaced."""
 
+from itertools import count
+
 import pytest
 
 from rabbitmq_ec2.cluster.broker import WITHOUT_MEMBER
@@ -135,3 +137,20 @@ def test_a_queue_that_the_probe_left_behind_holds_back_no_drain(scene):
     assert scene.host.broker().without_member() == []
     run(scene, 10)
     assert "drain" in scene.done
+
+
+def test_a_follower_that_always_trails_costs_one_leader_transfer_and_delays_the_drain_by_two_polls(scene):
+    indexes, members = count(1000, 1000), [f"rabbit@{name}" for name in (NODE, *PEERS)]
+
+    def status():
+        index = next(indexes)
+        rows = zip(members, ("follower", "follower", "leader"), (index, index - 1, index), strict=True)
+        found = [{"Node Name": n, "Raft State": s, "Last Log Index": i, "Commit Index": i} for n, s, i in rows]
+        return [{"vhost": "/", "name": "orders", "members": found}]
+
+    queue = {"name": "orders", "vhost": "/", "type": "quorum", "leader": members[2]}
+    scene.world.loopback.on("GET /api/queues", [{**queue, "members": members, "online": members}])
+    scene.world.loopback.on("GET /api/quorum-status", status)
+    run(scene, 30)
+    assert "drain" in scene.done
+    assert len(scene.world.programs.ran("rabbitmqctl", "eval", TRANSFER_LEADERS)) == 1
