@@ -37,12 +37,17 @@ CLOSE = f"""
 application:set_env(rabbit, clients_turned_away, true),
 Listeners = [{{Ref, Port}} || {{Ref, #{{port := Port}}}} <- maps:to_list(ranch:info())],
 [ranch:suspend_listener(Ref) || {{Ref, Port}} <- Listeners, lists:member(Port, {[*PORTS, TLS_PORT]})],
-[spawn(fun() -> catch proc_lib:stop(Pid, shutdown, 10000) end)
- || {{Ref, Port}} <- Listeners, lists:member(Port, {[port for port in PORTS if port not in _AMQP_PORTS]}),
-    Pid <- ranch:procs(Ref, connections)],
-rabbit_networking:close_connections(rabbit_networking:local_connections(), "this node cannot serve, others can").
+Each = fun(Close, Pids) -> [spawn(fun() -> catch Close(Pid) end) || Pid <- Pids] end,
+Each(fun(Pid) -> rabbit_networking:close_connections([Pid], "this node cannot serve, others can") end,
+     rabbit_networking:local_connections()),
+[spawn(fun() -> Each(fun(Pid) -> proc_lib:stop(Pid, shutdown, 10000) end, ranch:procs(Ref, connections)) end)
+ || {{Ref, Port}} <- Listeners, lists:member(Port, {[port for port in PORTS if port not in _AMQP_PORTS]})],
+ok.
 """
-"""Keeps the agent's own port open and, unlike RabbitMQ's drain, needs no other node. A restart undoes it."""
+"""Keeps the agent's own port open and, unlike RabbitMQ's drain, needs no other node. A restart undoes it.
+
+Each connection is closed by a process of its own, because RabbitMQ waits for a connection's answer without a limit.
+"""
 
 OPEN = """
 case application:get_env(rabbit, clients_turned_away) of

@@ -6,6 +6,7 @@ import struct
 from contextlib import ExitStack, contextmanager
 from unittest import mock
 
+import pika
 import pytest
 
 from rabbitmq_ec2.cluster import protocols
@@ -373,15 +374,20 @@ def test_a_node_that_is_cut_off_closes_every_protocol_and_opens_it_again(broker)
     name, close = team(broker, "away"), CLOSE
     for protocol in protocols.OPTIONAL:
         close = close.replace(str(protocol.plain.port), str(PORTS[protocol.name]))
+    stuck = pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", broker.port(plain.AMQP)))
+    tell_amqp = "[catch sys:%s(Pid) || Pid <- rabbit_networking:local_connections()]."
+    broker.evaluate(tell_amqp % "suspend")
     with mqtt(name) as first, stomp(name) as second, stream(name) as third:
-        broker.evaluate(close)
         try:
+            broker.evaluate(close)
             for client in (first, second, third):
                 assert CLOSED in [client.answer(10), client.answer(10)]
             for port in PORTS.values():
                 with pytest.raises(ConnectionRefusedError):
                     Mqtt(port)
         finally:
-            broker.evaluate(OPEN)
+            broker.evaluate(tell_amqp.removesuffix(".") % "resume" + "," + OPEN)
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
+        stuck.sleep(10)
     eventually(lambda: not broker.api("GET", f"vhosts/{name}/connections"))
     assert accepted(name, name) == set(PORTS)
