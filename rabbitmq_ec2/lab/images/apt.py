@@ -7,21 +7,21 @@ from pathlib import Path
 from rabbitmq_ec2.lab.system import LabError, run
 
 ARCHIVE_KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
-DEFAULT_MIRROR = "http://deb.debian.org/debian"
-"""For machines that do not run Debian, whose own sources have other packages under the same names."""
+DEBOOTSTRAP = "usr/sbin/debootstrap"
+"""Its default mirror serves machines that do not run Debian, whose sources have other packages of the same names."""
 
 _ADDRESS = re.compile(r"(https?://|file:/)[\w.~:/@%+=\[\]-]+")
 
 
 def debian_mirror(root: Path = Path("/")) -> str:
-    """`DEBIAN_MIRROR`, or the mirror that a Debian machine uses itself, or Debian's own. Raises `LabError`."""
+    """`DEBIAN_MIRROR`, or the mirror that a Debian machine uses itself, or debootstrap's default. Raises `LabError`."""
     if named := os.environ.get("DEBIAN_MIRROR"):
         if not _ADDRESS.fullmatch(named):
-            raise LabError(f"DEBIAN_MIRROR is not an http, https or file URL. Set it to one like {DEFAULT_MIRROR}.")
+            raise LabError("DEBIAN_MIRROR is not an http, https or file URL. Set it to the URL of a Debian mirror.")
         return named.rstrip("/")
     release = dict(re.findall(r'^(\w+)="?([^"\n]*)"?$', (root / "etc/os-release").read_text(), re.MULTILINE))
     if release.get("ID") != "debian":
-        return DEFAULT_MIRROR
+        return _default_mirror(root / DEBOOTSTRAP)
     suites = {release.get("VERSION_CODENAME", ""), "stable", "testing", "unstable", "sid"}
     places = (f"--option=Dir::Etc={root / 'etc/apt'}", f"--option=Dir::State={root / 'var/lib/apt'}")
 
@@ -38,8 +38,15 @@ def debian_mirror(root: Path = Path("/")) -> str:
     raise LabError(
         f"{root / 'etc/apt'} names no http, https or file source with component main of Debian "
         f"{release.get('VERSION_CODENAME', '(unknown release)')}. The hosts' image is built from a Debian mirror: "
-        f"set DEBIAN_MIRROR, for example to {DEFAULT_MIRROR}."
+        "set DEBIAN_MIRROR to its URL."
     )
+
+
+def _default_mirror(script: Path) -> str:
+    found = re.search(r'^DEF_MIRROR="(.+)"$', script.read_text() if script.is_file() else "", re.MULTILINE)
+    if not found:
+        raise LabError(f"{script} names no Debian mirror. Run `./setup.sh lab`, or set DEBIAN_MIRROR to one's URL.")
+    return found[1]
 
 
 def debian_keyring() -> Path:

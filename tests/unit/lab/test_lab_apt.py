@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from rabbitmq_ec2.lab.images.apt import DEFAULT_MIRROR, debian_keyring, debian_mirror
+from rabbitmq_ec2.lab.images.apt import DEBOOTSTRAP, debian_keyring, debian_mirror
 from rabbitmq_ec2.lab.system import LabError, run
 
 pytestmark = [pytest.mark.linux, pytest.mark.skipif(not shutil.which("apt-get"), reason="needs apt")]
@@ -81,7 +81,12 @@ def test_ubuntus_archive_is_not_taken_for_debian(machine):
     (machine.parent / "os-release").write_text("ID=ubuntu\nID_LIKE=debian\nVERSION_CODENAME=noble\n")
     (machine / "sources.list").write_text("deb http://archive.test/ubuntu noble main\n")
 
-    assert mirror(machine) == DEFAULT_MIRROR
+    with pytest.raises(LabError, match="set DEBIAN_MIRROR"):
+        mirror(machine)
+    script = machine.parents[1] / DEBOOTSTRAP
+    script.parent.mkdir(parents=True)
+    script.write_text('#!/bin/sh\nDEF_MIRROR="http://default.test/debian"\n')
+    assert mirror(machine) == "http://default.test/debian"
 
 
 def test_a_named_mirror_comes_first_and_must_be_a_url(machine, monkeypatch):
