@@ -104,7 +104,7 @@ class LoadBalancers(ClusterPart):
         for _, listener in access.listeners:
             for port, node in routes(listener):
                 id = listener.name.capitalize() + ("" if node is None else str(port))
-                self._listen(balancer, id, listener, port)
+                self._listen(balancer, id, listener, port, to_one_node=node is not None)
         acknowledge(
             balancer,
             "ELB2",
@@ -113,7 +113,9 @@ class LoadBalancers(ClusterPart):
         )
         return balancer
 
-    def _listen(self, balancer: elbv2.NetworkLoadBalancer, id: str, listener: Listener, port: int) -> None:
+    def _listen(
+        self, balancer: elbv2.NetworkLoadBalancer, id: str, listener: Listener, port: int, *, to_one_node: bool
+    ) -> None:
         wanted = self.environment_model.access.amqp
         certificate = wanted.certificate_arn if listener.tls else None
         protocol = elbv2.Protocol.TLS if certificate else elbv2.Protocol.TCP
@@ -124,6 +126,9 @@ class LoadBalancers(ClusterPart):
             name = target_group_name(self.environment_model.cluster_name, listener, port, reencrypts=bool(certificate))
             group_id = f"{id}{'' if certificate else 'PassThrough'}Targets"
             targets = network_target_group(self, group_id, self._vpc, listener.port, protocol, name)
+        if to_one_node:
+            # Otherwise one lost node makes every zone unhealthy in DNS, which then returns a dead zone's address too.
+            targets.set_attribute("target_group_health.dns_failover.minimum_healthy_targets.count", "off")
         balancer.add_listener(
             id,
             port=port,

@@ -165,6 +165,7 @@ def status(env: Env = "local", as_json: Annotated[bool, typer.Option("--json", h
     console.print(f"AWS at {found['endpoint']}; {found['image']}")
     for balancer in found["load_balancers"]:
         console.print(f"load balancer {balancer['name']}: {balancer['address']} {balancer['ports']}")
+        console.print(f"  zones in DNS: {', '.join(balancer.get('zones_in_dns', ()))}")
     for volume in found.get("volumes", ()):  # a daemon of an earlier release may still run
         console.print(f"volume {volume['volume_id']} of {volume['node']}: {volume['size_gib']} GiB, {volume['state']}")
     for part, problem in found["problems"].items():

@@ -26,6 +26,7 @@ from rabbitmq_ec2.lab.images.distribution import recipe_of
 from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.images.repository import publish_repository
 from rabbitmq_ec2.lab.images.xfs import ensure_xfs_programs
+from rabbitmq_ec2.lab.network import Network
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.lab.supervisor import HostFiles, Supervisor
 from rabbitmq_ec2.lab.system import LabError
@@ -117,6 +118,7 @@ class Daemon:
     def _status(self) -> dict[str, Any]:
         hosts = {host.spec.instance_id: host for host in Host.all(self._paths)}
         balancers, _groups = self._emulator.load_balancers(self._pki.load_balancers)
+        zones = self._emulator.zones_in_dns(Network(self._paths, self._emulator.subnets()).cut_zones())
         return {
             "environment": self._paths.name,
             "endpoint": self._paths.endpoint,
@@ -141,7 +143,12 @@ class Daemon:
                 for v in self._emulator.data_volumes()
             ],
             "load_balancers": [
-                {"name": b.name, "address": b.address, "ports": [listener.port for listener in b.listeners]}
+                {
+                    "name": b.name,
+                    "address": b.address,
+                    "ports": [listener.port for listener in b.listeners],
+                    "zones_in_dns": zones.get(b.name, []),
+                }
                 for b in balancers
             ],
             "problems": dict(self._supervisor.problems),

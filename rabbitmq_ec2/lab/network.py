@@ -207,6 +207,11 @@ class Network:
         rules = (*self._cut_rules(az), *self._cut_link_rules(az))
         _ip(self.namespace, *(f"rule delete {rule}" for rule in rules), force=True)
 
+    def cut_zones(self) -> list[str]:
+        """The zones that `cut` has isolated."""
+        listed = run(["ip", "-n", self.namespace, "rule", "show", "preference", str(_CUT_PREFERENCE)], check=False)
+        return sorted({subnet.az for subnet in self.subnets if f"iif {subnet.bridge} " in listed.stdout})
+
     @contextmanager
     def detour(self, device: str) -> Iterator[None]:
         """Route the packets between subnets through a device, which has to hand them back."""

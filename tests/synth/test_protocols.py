@@ -9,6 +9,7 @@ from rabbitmq_ec2 import RabbitMqCluster
 from rabbitmq_ec2.cluster.protocols import target_group_prefix
 from rabbitmq_ec2.operations.deploy.changes import obstacles
 from rabbitmq_ec2.settings.access import Protocols
+from tests.synth.emulated_cluster import deploy
 from tests.synth.synthesis import load, synthesise
 from tests.synth.test_access import TARGETS, listeners
 from tests.synth.test_construct import imported_vpc, new_stack, of_type, template_of
@@ -34,6 +35,20 @@ def test_each_port_terminates_tls_and_leads_to_its_own_target_group(enabled):
     assert found == {**dict.fromkeys(range(5548, 5552), 5551), 8883: 8883, 61614: 61614}
     assert len(enabled.resources(TARGETS, "access")) == len(found)
     assert lint(json.dumps(template)) == []
+
+
+def test_dns_drops_a_zone_that_is_out_although_its_nodes_stream_port_has_no_target(tmp_path):
+    local = load("local")
+    access = local.access.model_copy(update={"protocols": Protocols(stream=True)})
+    aws = deploy(synthesise(local.model_copy(update={"access": access}), tmp_path))
+    *left, out = local.availability_zones
+    groups = [group["TargetGroupName"] for group in aws.elbv2.describe_target_groups()["TargetGroups"]]
+    lost_ports = [listener.node_ports[2] for _, listener in access.listeners if listener.node_ports]
+    alone = [name for name in groups if any(f"-{port}-" in name for port in lost_ports)]
+    aws.emulator.report_health({name: {"i-1": "unhealthy" if name in alone else "healthy"} for name in groups})
+
+    assert alone
+    assert list(aws.emulator.zones_in_dns([out]).values()) == [left, left]
 
 
 def test_endpoints_are_published_and_reach_the_secrets(enabled):

@@ -5,7 +5,7 @@ Here each load balancer has a loopback address of its own, which is its DNS name
 lab's health checks say.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, Literal
 
@@ -69,6 +69,27 @@ def draining(group: FakeTargetGroup) -> list[str]:
         if instance is not None and instance.state in ("running", "shutting-down") and instance_id not in group.targets:
             found.append(instance_id)
     return found
+
+
+def zones_in_dns(backend: ELBv2Backend, zones_out: Collection[str]) -> dict[str, list[str]]:
+    """By load balancer, the zones whose addresses its name would have in AWS. The proxy itself has only one address.
+
+    With cross-zone load balancing, a zone is healthy only if each target group has its minimum of healthy targets in
+    all zones together. If no zone is healthy, DNS returns all of them.
+    https://docs.aws.amazon.com/elasticloadbalancing/latest/network/load-balancer-target-groups.html#target-group-health
+    """
+    found = {}
+    for arn, balancer in backend.load_balancers.items():
+        zones = sorted(subnet.availability_zone for subnet in balancer.subnets)
+        groups = [group for group in backend.target_groups.values() if arn in group.load_balancer_arns]
+        healthy = [zone for zone in zones if zone not in zones_out and all(map(_is_healthy_for_dns, groups))]
+        found[balancer.name] = healthy or zones
+    return found
+
+
+def _is_healthy_for_dns(group: FakeTargetGroup) -> bool:
+    minimum = group.attributes.get("target_group_health.dns_failover.minimum_healthy_targets.count", 1)
+    return minimum == "off" or list(getattr(group, "health", {}).values()).count("healthy") >= int(minimum)
 
 
 # -- slow registration and deregistration ------------------------------------------------------------------------------

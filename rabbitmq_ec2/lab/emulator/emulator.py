@@ -1,7 +1,7 @@
 """The emulated AWS as the other parts of the lab see it: plain records, and a handful of things to tell it."""
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from ipaddress import IPv4Address, IPv4Network
@@ -187,6 +187,11 @@ class Emulator:
         """What the proxy has to do. `certificate` is for TLS listeners."""
         with self._lock:
             return elb.balancers(self._elb, certificate), elb.target_groups(self._elb)
+
+    def zones_in_dns(self, zones_out: Collection[str]) -> dict[str, list[str]]:
+        """By load balancer, the zones that DNS would return."""
+        with self._lock:
+            return elb.zones_in_dns(self._elb, zones_out)
 
     def stacks(self) -> list[StackState]:
         """The stacks and their states."""
