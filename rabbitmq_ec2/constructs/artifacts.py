@@ -46,7 +46,7 @@ def artifact_mirror(
 
 def empty_before_deletion(
     part: ClusterPart, artifacts: s3.Bucket, backups: s3.Bucket, vault: backup.CfnBackupVault
-) -> None:
+) -> cdk.CfnResource:
     """Empty the buckets and the vault when their removal policy deletes them.
 
     CDK's `auto_delete_objects` accepts only DESTROY, and leaves its function's log group behind.
@@ -57,8 +57,10 @@ def empty_before_deletion(
     points = [f"arn:*:backup:{environment.region}:{environment.account}:recovery-point:*"]
     if environment.ebs:  # the ARN of a volume's recovery point is that of its snapshot
         points.append(f"arn:*:ec2:{environment.region}::snapshot/*")
+    linked_role = f"arn:*:iam::{environment.account}:role/aws-service-role/backup.amazonaws.com/AWSServiceRoleForBackup"
     if not environment.protection.retain_data:  # otherwise only a new, empty vault is ever deleted
         permissions |= {arn: ["backup:DeleteRecoveryPoint"] for arn in points}
+        permissions[linked_role] = ["iam:CreateServiceLinkedRole"]
     cleanup = FunctionResource(
         part,
         "BucketCleanup",
@@ -71,6 +73,8 @@ def empty_before_deletion(
         acknowledge(cleanup.role, f"IAM5[Resource::<{part.logical_id(name)}.Arn>/*]", "S3 deletes only empty buckets.")
     for arn in points:
         acknowledge(cleanup.role, f"IAM5[Resource::{arn}]", "Their ARNs name no vault. It can list only its own.")
+    acknowledge(cleanup.role, f"IAM5[Resource::{linked_role}]", "One role, in any partition.")
+    return cleanup.resource
 
 
 def empty_copies_before_deletion(part: ClusterPart, *buckets: s3.Bucket) -> cdk.CfnResource:

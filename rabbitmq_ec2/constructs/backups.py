@@ -140,11 +140,16 @@ def backup_vault(part: ClusterPart) -> backup.CfnBackupVault:
 
 
 def daily_plan(
-    part: ClusterPart, bucket: s3.Bucket, staging: s3.Bucket, vault: backup.CfnBackupVault, data: NodeStorage
+    part: ClusterPart,
+    bucket: s3.Bucket,
+    staging: s3.Bucket,
+    vault: backup.CfnBackupVault,
+    data: NodeStorage,
+    cleanup: Construct,
 ) -> Construct:
     """Copies the newest backups. Without message backups also the nodes' data: an inconsistent copy beats none.
 
-    Returns what writes to `staging`.
+    `cleanup` empties the vault. Returns what writes to `staging`.
     """
     environment, plan = part.environment_model, backup.CfnBackupPlan
     copy_to, days = environment.backup.copy_vault_arn, environment.backup.retention_days
@@ -188,7 +193,7 @@ def daily_plan(
         copy_actions=copy or None,
     )
     daily = plan.BackupPlanResourceTypeProperty(backup_plan_name=vault.ref, backup_plan_rule=[rule])
-    backup.CfnBackupSelection(
+    selection = backup.CfnBackupSelection(
         part,
         "BackupSelection",
         backup_plan_id=plan(part, "BackupPlan", backup_plan=daily).ref,
@@ -196,5 +201,8 @@ def daily_plan(
             selection_name=f"staged-{len(resources)}", iam_role_arn=role.role_arn, resources=resources
         ),
     )
+    # On deletion the jobs end first. AWS Backup then needs the role that created a recovery point to delete it.
+    selection.node.add_dependency(cleanup)
+    cleanup.node.add_dependency(role)
     part.publish("backup-role-arn", role.role_arn, "Role with which AWS Backup restores into the backup bucket")
     return staging_function(part, bucket, staging, vault.ref, resources)

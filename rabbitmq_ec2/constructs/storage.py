@@ -49,10 +49,10 @@ class Storage(ClusterPart):
         self.backup_bucket_arn_export = f"<{self.logical_id('Backups')}.Arn>"
         staging = staging_bucket(self)
         cleanup = empty_copies_before_deletion(self, staging, restore_bucket(self))
+        vault_cleanup = empty_before_deletion(self, self.artifact_bucket, self.backup_bucket, self.backup_vault)
         if settings.backups:
-            writer = daily_plan(self, self.backup_bucket, staging, self.backup_vault, self.data)
+            writer = daily_plan(self, self.backup_bucket, staging, self.backup_vault, self.data, vault_cleanup)
             writer.node.add_dependency(cleanup)  # so it is deleted first, and cannot refill the bucket
-        empty_before_deletion(self, self.artifact_bucket, self.backup_bucket, self.backup_vault)
 
         self.data.publish()
         self.publish(

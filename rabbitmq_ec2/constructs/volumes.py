@@ -20,6 +20,8 @@ from rabbitmq_ec2.settings.ebs import Ebs
 _KEY_ACTIONS = ("Decrypt", "DescribeKey", "GenerateDataKeyWithoutPlaintext", "ReEncryptFrom", "ReEncryptTo")
 """With CreateGrant: https://docs.aws.amazon.com/ebs/latest/userguide/ebs-encryption-requirements.html"""
 
+_FOR_AWS = {"Bool": {"kms:GrantIsForAWSResource": "true"}}
+
 _STACK_TAGS = "@aws-cdk/core:explicitStackTags"
 
 
@@ -66,6 +68,11 @@ class Volumes(NodeStorage):
             "node": {self._instances: "Only instances with the cluster's tag."},
             "backup": {self._snapshots: "Snapshot IDs are generated; only the cluster's can be deleted."},
         }
+        self._vault_keys = ""
+        if vault := environment.backup.copy_vault_arn:
+            _, partition, _, region, account, *_ = vault.split(":")
+            self._vault_keys = f"arn:{partition}:kms:{region}:{account}:key/*"
+            self.wildcards["backup"][self._vault_keys] = "The copy vault's key is not known; it is used through EC2."
 
     def publish(self) -> None:
         self._part.publish("volume-ids", ",".join(self.volume_ids.values()), "EBS volumes with the nodes' data")
@@ -92,13 +99,31 @@ class Volumes(NodeStorage):
             iam.PolicyStatement(actions=["ec2:CreateTags", "ec2:CopySnapshot"], resources=[self._snapshots]),
             iam.PolicyStatement(actions=["ec2:DeleteSnapshot"], resources=[self._snapshots], conditions=self._ours),
             *self._key_access(),
+            *(self._copy_access() if self._vault_keys else ()),
+        ]
+
+    def _copy_access(self) -> list[iam.PolicyStatement]:
+        """As in AWSBackupServiceRolePolicyForBackup. EC2 re-encrypts a copy in the destination's Region."""
+        keys = [*self._keys, self._vault_keys]
+        return [
+            iam.PolicyStatement(
+                actions=["ec2:ModifySnapshotAttribute"],  # shares it with the vault's account
+                resources=[self._snapshots],
+                conditions={"Null": {"aws:ResourceTag/aws:backup:source-resource": "false"}},
+            ),
+            iam.PolicyStatement(
+                actions=["kms:GenerateDataKeyWithoutPlaintext", "kms:ReEncryptFrom", "kms:ReEncryptTo"],
+                resources=keys,
+                conditions={"StringLike": {"kms:ViaService": "ec2.*.amazonaws.com"}},
+            ),
+            iam.PolicyStatement(actions=["kms:DescribeKey"], resources=keys),
+            iam.PolicyStatement(actions=["kms:CreateGrant"], resources=[self._vault_keys], conditions=_FOR_AWS),
         ]
 
     def _key_access(self) -> list[iam.PolicyStatement]:
-        for_aws = {"Bool": {"kms:GrantIsForAWSResource": "true"}}
         [use] = key_access(self._environment.region, "ec2", self._keys[0], *(f"kms:{one}" for one in _KEY_ACTIONS))
         use.add_resources(*self._keys[1:])
-        return [use, iam.PolicyStatement(actions=["kms:CreateGrant"], resources=self._keys, conditions=for_aws)]
+        return [use, iam.PolicyStatement(actions=["kms:CreateGrant"], resources=self._keys, conditions=_FOR_AWS)]
 
     def _volume(self, zone: str, size: str, iops: str, throughput: str) -> str:
         volume = ec2.CfnVolume(

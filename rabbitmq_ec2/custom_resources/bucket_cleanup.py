@@ -21,13 +21,17 @@ def _empty(event: Event) -> None:
 
 
 def _empty_vault(vault: str) -> None:
-    """Deletion is asynchronous. The function's timeout limits the wait."""
-    backup, deleting = boto3.client("backup"), set[str]()
+    """Deletion is asynchronous. The function's timeout limits the wait.
+
+    A recovery point whose role is gone only becomes EXPIRED, and takes a second call.
+    """
+    backup, deleting = boto3.client("backup"), set[tuple[str, bool]]()
     pages = backup.get_paginator("list_recovery_points_by_backup_vault")
-    while points := set(pages.paginate(BackupVaultName=vault).search("RecoveryPoints[].RecoveryPointArn")):
+    fields = "RecoveryPoints[].[RecoveryPointArn, Status == 'EXPIRED']"
+    while points := set(map(tuple, pages.paginate(BackupVaultName=vault).search(fields))):
         if points <= deleting:
             time.sleep(5)
-        for arn in points - deleting:
+        for arn, _ in points - deleting:
             backup.delete_recovery_point(BackupVaultName=vault, RecoveryPointArn=arn)
         deleting |= points
 

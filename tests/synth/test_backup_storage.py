@@ -2,6 +2,7 @@
 
 import copy
 import json
+import re
 from datetime import UTC, datetime, timedelta
 from statistics import mean
 
@@ -27,6 +28,7 @@ from tests.unit.lab.vaults import deny
 
 STACK, HOME, AWAY = "rabbitmq-local-storage", "eu-west-1", "eu-central-1"
 COPY = f"arn:aws:backup:{AWAY}:{ACCOUNT}:backup-vault:second"
+IDS = ("BackupRole", "BucketCleanup")
 MIDNIGHT = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
 
 
@@ -253,3 +255,40 @@ def test_every_way_to_miss_the_vault_fires_an_alarm_until_a_job_succeeds(aws, cl
         clock[0] += timedelta(minutes=5)
         assert "403" in cluster.call(clock[0])
         assert firing() == expected
+
+
+@pytest.mark.parametrize("is_plan_removed", [False, True], ids=["with its plan", "after backups were turned off"])
+def test_a_vault_with_recovery_points_is_deleted(aws, cluster, tmp_path, is_plan_removed):
+    cluster.save("messages/a", 1)
+    assert aws.emulator.run_vault_jobs() == []
+    if is_plan_removed:
+        cluster.synthesis = synthesis_in(HOME, tmp_path, backups=False)
+        cluster.deploy()
+        [point] = backup._points(HOME, cluster.vault)
+        aws.backup.delete_recovery_point(BackupVaultName=cluster.vault, RecoveryPointArn=point)
+        [left] = aws.backup.list_recovery_points_by_backup_vault(BackupVaultName=cluster.vault)["RecoveryPoints"]
+        assert left["Status"] == "EXPIRED"
+    else:
+        resources = cluster.synthesis.templates["storage"]["Resources"]
+        role, cleanup = (next(name for name in resources if re.fullmatch(f"{id}[0-9A-F]{{8}}", name)) for id in IDS)
+        assert role in resources[cleanup]["DependsOn"]
+        assert cleanup in resources["BackupSelection"]["DependsOn"]
+    aws.cloudformation.delete_stack(StackName=STACK)
+    aws.settle()
+    assert aws.backup.list_backup_vaults()["BackupVaultList"] == []
+
+
+@pytest.mark.parametrize("vault", [COPY, COPY.replace(ACCOUNT, "111122223333")], ids=["region", "account"])
+def test_the_snapshots_of_volumes_are_copied_and_deleted(aws, tmp_path, vault):
+    aws.in_region(AWAY).backup.create_backup_vault(BackupVaultName="second")
+    settings = json.loads(load("local").model_dump_json(by_alias=True)) | {"efs": None, "ebs": {"backups": True}}
+    settings["backup"] |= {"copy_vault_arn": vault, "messages": False}
+    cluster = Cluster(aws, synthesise(Environment.model_validate(settings, strict=False), tmp_path))
+
+    jobs = [job for job in backup.run_plans(HOME, MIDNIGHT, at_once=True) if ":volume/" in job["ResourceArn"]]
+    assert [job.get("StatusMessage", job["State"]) for job in jobs] == ["COMPLETED"] * 6
+
+    assert len(backup._points(HOME, cluster.vault)) == 4
+    aws.cloudformation.delete_stack(StackName=STACK)
+    aws.settle()
+    assert aws.backup.list_backup_vaults()["BackupVaultList"] == []

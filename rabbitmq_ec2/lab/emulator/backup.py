@@ -1,11 +1,12 @@
-"""AWS Backup for S3 buckets: vaults, daily plans, backup and copy jobs, expiry. Jobs finish at once, under their role.
+"""AWS Backup: vaults, daily plans, backup and copy jobs, expiry. Jobs finish at once, under their role.
 
-A recovery point holds every version of every object. File systems are not copied, and get no jobs.
+A bucket's recovery point holds every version of every object, and a volume's holds no data. File systems get no jobs.
 https://docs.aws.amazon.com/aws-backup/latest/devguide/s3-backups.html
 """
 
 import json
 import uuid
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, Self
@@ -16,11 +17,13 @@ from moto.backup.exceptions import ResourceNotFoundException
 from moto.backup.models import BackupBackend, backup_backends
 from moto.backup.responses import BackupResponse
 from moto.core.common_models import CloudFormationModel
+from moto.iam.models import iam_backends
 from moto.s3.models import FakeBucket, FakeKey, s3_backends
 
+from rabbitmq_ec2.lab.emulator import backup_snapshots
 from rabbitmq_ec2.lab.emulator.cloudformation.resources import Resource
 from rabbitmq_ec2.lab.emulator.iam import actions
-from rabbitmq_ec2.lab.emulator.iam.authorization import check
+from rabbitmq_ec2.lab.emulator.iam.authorization import SIGNATURE, check
 from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT, identify, instance_credentials
 from rabbitmq_ec2.lab.emulator.overrides import adds, before
 from rabbitmq_ec2.lab.emulator.refusals import Refused
@@ -28,6 +31,8 @@ from rabbitmq_ec2.lab.emulator.refusals import Refused
 for _path in ("backup-jobs/?", "copy-jobs/?", "backup-vaults/(?P<name>[^/]+)/recovery-points/(?P<arn>.*)"):
     urls.url_paths[f"{{0}}/{_path}$"] = BackupResponse.dispatch
 
+
+SERVICE_LINKED_ROLE = f"arn:aws:iam::{ACCOUNT}:role/aws-service-role/backup.amazonaws.com/AWSServiceRoleForBackup"
 
 _FILTERS = {
     "resourceArn": "ResourceArn",
@@ -50,7 +55,7 @@ class Version:
 
 @dataclass(frozen=True)
 class RecoveryPoint:
-    """A bucket at one time."""
+    """A bucket or volume at one time."""
 
     versions: list[Version]
     created: datetime
@@ -59,6 +64,8 @@ class RecoveryPoint:
     """Where it was taken. A copy keeps it."""
     described: dict[str, Any] = field(default_factory=dict)
     """Further fields of its listing."""
+    role: str = ""
+    """Of the job that created it."""
 
 
 def _points(region: str, vault: str) -> dict[str, RecoveryPoint]:
@@ -119,7 +126,7 @@ def run_plans(region: str, now: datetime, *, at_once: bool = False) -> list[dict
         for rule in plan["BackupPlanRule"]:
             if at_once or rule["ScheduleExpression"] == f"cron({now.minute} {now.hour} ? * * *)":
                 for arn in chosen["Resources"]:
-                    if arn.startswith("arn:aws:s3:"):
+                    if arn.startswith(("arn:aws:s3:", "arn:aws:ec2:")):
                         run = _Run(region, chosen["IamRoleArn"], arn, now, jobs)
                         run.back_up(plan["BackupPlanName"], rule)
     for points in store(region, "points").values():
@@ -130,7 +137,7 @@ def run_plans(region: str, now: datetime, *, at_once: bool = False) -> list[dict
 
 @dataclass(frozen=True)
 class _Run:
-    """The jobs that one rule starts for one bucket."""
+    """The jobs that one rule starts for one bucket or volume."""
 
     region: str
     role: str
@@ -141,10 +148,32 @@ class _Run:
     def back_up(self, plan: str, rule: dict[str, Any]) -> None:
         vault = rule["TargetBackupVault"]
         job = self._job("Backup", BackupVaultName=vault)
+        versions = self._snapshot(job) if self._is_volume else self._objects(job, vault)
+        if job["State"] == "FAILED":
+            return
+        kind = "EBS" if self._is_volume else "S3"
+        described = {"ResourceArn": self.resource, "ResourceType": kind, "CreatedBy": {"BackupPlanName": plan}}
+        point = RecoveryPoint(versions, self.now, self.now, self.region, described, self.role)
+        self._keep(point, self.region, vault, rule)
+        for copy in rule.get("CopyActions", []):
+            self._copy(point, copy)
+
+    @property
+    def _is_volume(self) -> bool:
+        return ":volume/" in self.resource
+
+    def _snapshot(self, job: dict[str, Any]) -> list[Version]:
+        try:
+            require(self.region, self.role, "ec2:CreateSnapshot", actions.Resource(self.resource))
+        except Refused as error:
+            job |= {"State": "FAILED", "StatusMessage": error.message}
+        return []
+
+    def _objects(self, job: dict[str, Any], vault: str) -> list[Version]:
         bucket = s3_backends[ACCOUNT]["aws"].buckets.get(self.resource.rpartition(":")[2])
         if not (bucket and bucket.is_versioned and is_allowed(self.region, self.role, "s3:ListBucket", bucket)):
             job |= {"State": "FAILED", "StatusMessage": "The bucket is missing, unversioned or cannot be listed."}
-            return
+            return []
         found = [(key, key is bucket.keys[name]) for name in bucket.keys for key in bucket.keys.getlist(name)]
         known = {one.id: one.content for point in _points(self.region, vault).values() for one in point.versions}
         versions = []
@@ -154,26 +183,29 @@ class _Run:
                 versions.append(Version(key.version_id, key.name, content, dict(key.metadata), is_latest))
             else:  # https://docs.aws.amazon.com/aws-backup/latest/devguide/encryption.html
                 job["StatusMessage"] = "One or more objects could not be backed up."
-        described = {"ResourceArn": self.resource, "CreatedBy": {"BackupPlanName": plan}}
-        point = RecoveryPoint(versions, self.now, self.now, self.region, described)
-        self._keep(point, self.region, vault, rule)
-        for copy in rule.get("CopyActions", []):
-            self._copy(point, copy)
+        return versions
 
     def _copy(self, point: RecoveryPoint, action: dict[str, Any]) -> None:
         destination = action["DestinationBackupVaultArn"]
         job = self._job("Copy", DestinationBackupVaultArn=destination)
-        *_, region, _, _, vault = destination.split(":")
+        *_, region, account, _, vault = destination.split(":")
+        needed = [("backup:CopyIntoBackupVault", actions.Resource(destination))]
+        if self._is_volume:
+            needed += backup_snapshots.needed_to_copy(self.resource, region, account)
         try:
-            require(self.region, self.role, "backup:CopyIntoBackupVault", actions.Resource(destination))
-            self._keep(point, region, vault, action)
+            for permission in needed:
+                require(self.region, self.role, *permission)
+            if account == ACCOUNT:  # the lab keeps no other account's vaults
+                self._keep(point, region, vault, action)
         except (Refused, ResourceNotFoundException) as error:
             job |= {"State": "FAILED", "StatusMessage": error.message}
 
     def _keep(self, point: RecoveryPoint, region: str, vault: str, rule: dict[str, Any]) -> None:
         expires = self.now + timedelta(days=int(rule["Lifecycle"]["DeleteAfterDays"]))
         arn = f"arn:aws:backup:{region}:{ACCOUNT}:recovery-point:{uuid.uuid4()}"
-        _points(region, vault)[arn] = replace(point, expires=expires)
+        _points(region, vault)[backup_snapshots.new_arn(region) if self._is_volume else arn] = replace(
+            point, expires=expires
+        )
 
     def _job(self, kind: str, **fields: str) -> dict[str, Any]:
         identifier = str(uuid.uuid4())
@@ -214,13 +246,30 @@ def _list(self: BackupResponse) -> str:
         {"RecoveryPointArn": arn, "CreationDate": point.created.timestamp(), **common, **point.described}
         for arn, point in _points(self.region, vault).items()
     ]
-    return json.dumps({"RecoveryPoints": listed})
+    kinds = self.querystring.get("resourceType", ("S3", "EBS"))
+    return json.dumps({"RecoveryPoints": [point for point in listed if point["ResourceType"] in kinds]})
 
 
 @adds(BackupResponse, "delete_recovery_point")
 def _delete(self: BackupResponse) -> str:
-    _, _, vault, _, arn = self.path.split("/")
-    del _points(self.region, vault)[unquote(arn)]
+    """Succeeds even if the point's role is gone, but leaves it EXPIRED. Only the service-linked role can delete that.
+
+    https://docs.aws.amazon.com/aws-backup/latest/APIReference/API_DeleteRecoveryPoint.html
+    """
+    _, _, vault, _, arn = map(unquote, self.path.split("/", 4))
+    points = _points(self.region, vault)
+    point, roles = points[arn], iam_backends[ACCOUNT]["aws"].roles.values()
+    if point.described.get("Status") == "EXPIRED":
+        signature = SIGNATURE.search(self.headers["Authorization"])
+        assert signature
+        caller = identify(signature[1], self.headers.get("X-Amz-Security-Token"))
+        with suppress(Refused):
+            check(caller, "iam:CreateServiceLinkedRole", actions.Resource(SERVICE_LINKED_ROLE))
+            del points[arn]
+    elif point.role and all(role.arn != point.role for role in roles):
+        points[arn] = replace(point, described=point.described | {"Status": "EXPIRED"})
+    else:
+        del points[arn]
     return "{}"
 
 
