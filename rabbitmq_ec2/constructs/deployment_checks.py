@@ -43,6 +43,10 @@ def placement_check(
         properties["Cidr"] = vpc.create.cidr
     if vpc.import_:
         properties["Subnets"] = [vpc.import_.subnets[zone] for zone in properties["Zones"]]
+    version = {}
+    if not with_storage:  # in one stack with the nodes, the parameter can change before the check has run
+        properties["VersionParameter"] = name = f"/rabbitmq/{environment.cluster_name}/version"
+        version = {cdk.Stack.of(scope).format_arn(service="ssm", resource=f"parameter{name}"): ["ssm:GetParameter"]}
     check = FunctionResource(
         scope,
         "PlacementCheck",
@@ -55,7 +59,8 @@ def placement_check(
                 "ec2:DescribeSubnets",
                 "ec2:DescribeVpcs",
                 "elasticloadbalancing:DescribeTargetGroups",
-            ]
+            ],
+            **version,
         },
     )
     acknowledge(check.role, "IAM5[Resource::*]", "These Describe actions have no resource-level permissions.")

@@ -38,8 +38,16 @@ def _reject_other_storage(event: Event) -> None:
         raise storage_change(name, other, wanted)
 
 
+def _version_on_nodes(event: Event) -> str:
+    if parameter := event["ResourceProperties"].get("VersionParameter"):
+        ssm = boto3.client("ssm")
+        with suppress(ssm.exceptions.ParameterNotFound):
+            return str(ssm.get_parameter(Name=parameter)["Parameter"]["Value"])
+    return ""
+
+
 def _check(event: Event) -> None:
-    reject_older_code(event)
+    reject_older_code(event, lambda: _version_on_nodes(event))
     _reject_other_storage(event)
     wanted = event["ResourceProperties"]
     before = event.get("OldResourceProperties", wanted)["Fixed"]

@@ -245,6 +245,13 @@ def test_older_code_is_rejected_unless_the_downgrade_is_allowed(account, monkeyp
             if "ProjectVersion" in resource.get("Properties", {}):
                 resource["Properties"]["AllowDowngradeFrom"] = newer
 
+    monkeypatch.setattr(installation, "version", lambda: older)
+    assert account.deploy() == ""
+    monkeypatch.setattr(installation, "version", lambda: newer)
+    assert "Broken" in account.deploy(failing_after("UpgradeCheck"))
+    monkeypatch.setattr(installation, "version", lambda: older)
+    assert account.deploy() == "", "the nodes never ran the newer version"
+
     monkeypatch.setattr(installation, "version", lambda: newer)
     assert account.deploy() == ""
     monkeypatch.setattr(installation, "version", lambda: older)

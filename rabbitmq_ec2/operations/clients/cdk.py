@@ -63,7 +63,7 @@ class CdkRun(subprocess.Popen[bytes]):
 
 
 @contextmanager
-def synthesis(environment: Environment) -> Iterator[Callable[[], Path]]:
+def synthesis(environment: Environment, *arguments: str) -> Iterator[Callable[[], Path]]:
     """Synthesises the environment's stacks anew, while the block does something else.
 
     The block gets a call that waits for the folder with them, and raises OperationError if there is none.
@@ -78,7 +78,7 @@ def synthesis(environment: Environment) -> Iterator[Callable[[], Path]]:
             )
         return assembly
 
-    with CdkRun(environment, ["synth", "--quiet", "--output", str(assembly)]) as cdk:
+    with CdkRun(environment, ["synth", "--quiet", "--output", str(assembly), *arguments]) as cdk:
         yield synthesised
 
 

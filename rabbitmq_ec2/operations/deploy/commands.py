@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 import typer
 
+from rabbitmq_ec2.custom_resources.version_check import VERSION
 from rabbitmq_ec2.operations.artifacts import mirror as mirror_artifacts
 from rabbitmq_ec2.operations.cli import Env, Json, console, reported, show
 from rabbitmq_ec2.operations.clients.aws import Aws
@@ -37,15 +38,27 @@ def deploy(
     yes: Annotated[
         bool, typer.Option("--yes", help="Do not ask before widening permissions or network access.")
     ] = False,
+    allow_downgrade_from: Annotated[
+        str | None,
+        typer.Option(
+            metavar="VERSION", help="Deploy over this newer version of rabbitmq-ec2, as the refusal names it."
+        ),
+    ] = None,
 ) -> None:
     """Deploy every stack, then wait until the cluster serves. For a lab environment, start the lab first."""
+    if allow_downgrade_from is not None and not VERSION.fullmatch(allow_downgrade_from):
+        raise OperationError(
+            f"--allow-downgrade-from: {allow_downgrade_from!r} is not a version of rabbitmq-ec2",
+            "Copy the deployed version from the refusal, such as 0.5.20270104093000+g1a2b3c4.",
+            ExitCode.BAD_INPUT,
+        )
     environment = load_environment(env)
     for field, warning in warnings(environment).items():
         console.print(f"warning: {field}: {warning}", style="yellow", soft_wrap=True)
     if environment.aws_endpoint and not _listens(environment.aws_endpoint):
         _lab("up", environment.name)
         yes = True  # a new lab has no permissions to widen
-    nodes, changed = deploy_environment(environment, console, approve=yes)
+    nodes, changed = deploy_environment(environment, console, approve=yes, downgrade_from=allow_downgrade_from)
     shown = summary(Deployment(environment), nodes)
     console.print()
     state = "ready" if changed else "ready; no changes"

@@ -11,6 +11,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from rich.console import Console, Group
 from rich.live import Live
 
+from rabbitmq_ec2.custom_resources.version_check import OVERRIDE
 from rabbitmq_ec2.operations.clients.aws import Aws
 from rabbitmq_ec2.operations.clients.cdk import PROJECT, CdkRun, is_bootstrapped, synthesis
 from rabbitmq_ec2.operations.clients.deployment import Deployment
@@ -36,14 +37,17 @@ _AWS_POLL_SECONDS = 5.0
 _CREATING = "CREATE_IN_PROGRESS"
 
 
-def deploy(environment: Environment, console: Console, *, approve: bool) -> tuple[Sequence[Node], bool]:
+def deploy(
+    environment: Environment, console: Console, *, approve: bool, downgrade_from: str | None = None
+) -> tuple[Sequence[Node], bool]:
     """Deploys every stack; the nodes once all are ready, and whether any stack changed. Raises OperationError.
 
     Before anything is done: the first time, nothing may stand in the way (preflight), and later nothing in the way of
     other versions; no stack may be in a state that CloudFormation does not change, and no change be one that it cannot
     make; what widens permissions or network access must be approved, by `approve` or by a person.
     """
-    with _alone(environment), synthesis(environment) as synthesised:
+    context = ["--context", f"{OVERRIDE}={downgrade_from}"] if downgrade_from else []
+    with _alone(environment), synthesis(environment, *context) as synthesised:
         return _deploy(environment, console, synthesised, approve=approve)
 
 
