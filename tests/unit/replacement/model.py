@@ -191,13 +191,21 @@ class Model(ManualClock):
             self._write(f"node/{machine.node}", owner=machine.id)
             if len(self.running) >= 2 and machine.state == "Pending:Wait":
                 machine.state, machine.is_registered = "InService", True
-            if len(self.running) == 3 and machine.is_healthy_target:
+            if machine.is_healthy_target and self._is_replicated(machine):
                 machine.boot = "ready"
                 self._lock(machine).release()
         detail = (
             {"step": "install", "detail": "no such package", "remedy": "fix it"} if machine.boot == "failed" else {}
         )
         self._write(f"boot/{machine.node}", instance_id=machine.id, state=machine.boot, **detail)
+
+    def _is_replicated(self, _):
+        return len(self.running) == 3
+
+    def _may_leave(self, machine):
+        """Of an instance that is terminating."""
+        is_spare = not machine.runs or len(set(self.running) - {machine.node}) == 2
+        return self._lock(machine).acquire("terminating") and is_spare
 
     def _lock(self, machine):
         return MaintenanceLock(self.table, machine.node, machine.id, self)
@@ -214,8 +222,7 @@ class Model(ManualClock):
             self._write(f"health/{machine.node}", **health, drains_on_request=not is_old)
         if machine.state == "Terminating:Wait":
             is_late = self.passed > machine.terminating_since + 3300
-            is_spare = not machine.runs or len(set(self.running) - {machine.node}) == 2
-            if machine.has_left or is_late or (self._lock(machine).acquire("terminating") and is_spare):
+            if machine.has_left or is_late or self._may_leave(machine):
                 self.stopped += [machine.node] * machine.runs
                 self.machines.remove(machine)
         elif not is_old:
@@ -233,8 +240,8 @@ class Model(ManualClock):
         is_known = self.passed >= machine.launched + 200  # after its boot has finished
         return {"state": "failing", "function": function, "error": "x"} if is_known else {"state": "pending"}
 
-    def _drain_request(self, machine):
-        host = SimpleNamespace(
+    def _host(self, machine):
+        return SimpleNamespace(
             node=machine.node,
             instance_id=machine.id,
             clock=self,
@@ -247,7 +254,9 @@ class Model(ManualClock):
             member="",
             peers=[],
         )
-        request = DrainRequest(host)
+
+    def _drain_request(self, machine):
+        request = DrainRequest(self._host(machine))
         request._is_out_of_service = lambda: False  # the model has no partitions
         request._quorum = SimpleNamespace(missing=lambda: self._quorum_missing(machine))
         return request

@@ -1,4 +1,4 @@
-"""No update or rollback stops a serving node unless the other two are healthy, in any order of faults."""
+"""No update or rollback stops a serving node unless the other two are healthy, and the cluster heals afterward."""
 
 import os
 import random
@@ -12,6 +12,7 @@ from rabbitmq_ec2.custom_resources.node_replacement import CLEANUP, LIMIT_SECOND
 from rabbitmq_ec2.custom_resources.protocol import RejectedError, UnfinishedError
 from rabbitmq_ec2.replacement.decision import NodeState, decide
 from tests.unit.node.fakes import client_error
+from tests.unit.replacement.busy_model import RPO_SECONDS, BusyModel
 from tests.unit.replacement.model import NAMES, A, B, C, Model
 
 SEEDS = int(os.environ.get("REPLACEMENT_SEEDS", "30"))
@@ -186,6 +187,8 @@ def random_fault(model, chance):
             lambda: model.kill(node, seconds),
             lambda: model.paused_until.update({node: until()}),
             lambda: model.restart_agent(node),
+            lambda: model.stop_broker(node),
+            lambda: model.down_until.update({node: model.passed + seconds}),  # its next replacement is slow
             lambda: setattr(model, "crashes", chance.choice([1, 3])),
             lambda: setattr(model, "throttled_until", model.passed + 30),
             lambda: setattr(model, "stale_until", until()),
@@ -195,23 +198,25 @@ def random_fault(model, chance):
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_the_rule_holds_for_a_random_order_of_faults(seed, tmp_path):
+def test_the_rule_holds_and_the_cluster_heals_in_a_random_order_of_faults(seed, tmp_path):
     chance = random.Random(seed)
-    model = Model(tmp_path, old_agents=seed % 3 == 0)
+    model = BusyModel(tmp_path, old_agents=seed % 3 == 0)
     if chance.random() < 0.5:
         chance.choice([model.unbootable, model.unlaunchable]).add(("new", chance.choice(NAMES)))
-    for _ in range(chance.randint(1, 5)):
+    for _ in range(chance.randint(1, 7)):
         model.later(chance.uniform(0, 900), random_fault(model, chance))
     failure = model.deploy()
     assert model.breaches == []
     assert failure or model.on == ["new"] * 3
 
-    # Once the faults are over, deploying a working template needs no manual step.
+    # Once the faults are over, the cluster heals by itself, and deploying a working template needs no manual step.
     model.unbootable, model.unlaunchable = set(), set()
     model.wait(1100)
     model.down_until, model.crashes, model.stale_until = dict.fromkeys(NAMES, 0), 0, 0
     model.paused_until = dict.fromkeys(NAMES, 0)
-    model.wait(200)
+    model.wait(300)
+    assert (model.breaches, model.is_healthy, model.table.get(LOCK)) == ([], True, None)
+    assert model.passed - model.backed_up_at <= RPO_SECONDS
     assert model.deploy() is None
     model.wait(200)
     assert (model.breaches, model.on, model.is_healthy) == ([], ["new"] * 3, True)
