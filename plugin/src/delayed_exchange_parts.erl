@@ -44,7 +44,8 @@ part_of("quorum_compat" ++ _) -> compatibility;
 part_of("vhost_" ++ _) -> budgets;
 part_of("safeguard_" ++ _) -> safeguards;
 part_of("message_backup" ++ _) -> backup;
-part_of(Name) when Name =:= "quorum_failover"; Name =:= "quorum_recovery"; Name =:= "quorum_repair" -> failover;
+part_of(Name) when Name =:= "quorum_failover"; Name =:= "quorum_recovery"; Name =:= "quorum_repair";
+                   Name =:= "quorum_votes" -> failover;
 part_of(_) -> delayed_exchange.
 
 %% Logs a problem that crashes nothing, and shows it in the status. Rate-limited: it may occur many times a second.

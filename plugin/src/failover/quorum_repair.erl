@@ -25,6 +25,7 @@ handle_cast(_, Failed) -> {noreply, Failed, ?EVERY}.
 
 %% The state maps each incomplete queue to its failed checks. The ID distinguishes a queue that was declared again.
 handle_info(timeout, Failed) ->
+    quorum_votes:prioritize(),
     Counts = [{Key, check(Queue, Replica, maps:get(Key, Failed, 0) + 1)}
               || delayed_exchange_parts:runs(?MODULE), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
                  {Name, _} <- [amqqueue:get_pid(Queue)], Replica <- [replica(Name)],

@@ -125,3 +125,7 @@ def test_a_silent_nodes_queues_elect_leaders_and_its_replicas_recover(brokers, q
     brokers.wait()
     assert outcome == "elected"
     assert brokers.evaluate("rabbit:await_startup(), rabbit_quorum_queue:list_with_minimum_quorum().", 3) == "[]"
+
+
+def test_the_process_that_stores_votes_runs_before_busy_replicas(brokers):
+    assert brokers.evaluate("process_info(dets_server:get_pid(ra_log_meta), priority).") == "{priority,high}"
