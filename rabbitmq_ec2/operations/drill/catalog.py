@@ -8,6 +8,7 @@ from rabbitmq_ec2.operations.drill.clients import PLAN
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Fault
 from rabbitmq_ec2.operations.drill.faults.backups import lose_queues, restore_vhost, ten_backups
+from rabbitmq_ec2.operations.drill.faults.busy_roll import roll_busy, roll_saturated
 from rabbitmq_ec2.operations.drill.faults.file_system import break_efs, insert_file_system, lose_efs, remove_file_system
 from rabbitmq_ec2.operations.drill.faults.flood import fill_delayed_exchange, fill_queue
 from rabbitmq_ec2.operations.drill.faults.full_disk import fill_volumes
@@ -36,7 +37,13 @@ from rabbitmq_ec2.operations.drill.faults.outage import (
     stop_queue_members,
 )
 from rabbitmq_ec2.operations.drill.faults.random_rounds import random_rounds
-from rabbitmq_ec2.operations.drill.faults.replacement import roll, roll_at_once, roll_undrained, two_alive
+from rabbitmq_ec2.operations.drill.faults.replacement import (
+    roll,
+    roll_at_once,
+    roll_undrained,
+    stop_during_replacement,
+    two_alive,
+)
 from rabbitmq_ec2.operations.drill.faults.service import break_service
 from rabbitmq_ec2.operations.drill.faults.total_loss import lose_everything, retain_backups
 from rabbitmq_ec2.operations.drill.faults.volumes import detach_slowly, hold_volume, never_attach
@@ -108,6 +115,7 @@ def efs_drill(name: str, description: str, expected: str, mode: str, count: int,
 loss_drill = partial(Drill, cuts_power=True)
 service_drill = partial(Drill, rate=2, expected_crashes=(r"shutdown_error reason: killed .*\{id,channel\}",))
 """RabbitMQ kills a channel that is still held after its client has given up."""
+load_drill = partial(Drill, rate=2, storage="efs", prepare=insert_file_system(3), clean_up=remove_file_system(3))
 volume_drill = partial(Drill, cuts_power=True, storage="ebs")
 
 NOTHING_LOST = "recovers automatically; quorum queues lose no confirmed message"
@@ -260,6 +268,24 @@ DRILLS: Sequence[Drill] = (
         "the roll without draining, to compare",
         "quorum queues lose no confirmed message",
         roll_undrained,
+    ),
+    load_drill(
+        "roll-busy",
+        "the roll with 100 queues, at half of the measured capacity",
+        "a drain takes at most twice an idle one; each leader moves once; confirms take at most 2 s longer",
+        roll_busy,
+    ),
+    load_drill(
+        "roll-saturated",
+        "the roll with 100 queues, at full capacity",
+        "it finishes; no node is taken for lost, and no probe fails",
+        roll_saturated,
+    ),
+    loss_drill(
+        "stop-during-replacement",
+        "a broker stops while another node's slow replacement keeps the maintenance lock",
+        f"the agent restarts it without the lock; {NOTHING_LOST}",
+        stop_during_replacement,
     ),
     Drill("ten-backups", "ten backups at seeded moments", f"all open; {UNNOTICED}", ten_backups, max_gap=2),
     Drill("restore-vhost", "a virtual host is deleted", f"it is restored; {UNNOTICED}", restore_vhost, max_gap=2),

@@ -27,6 +27,9 @@ class NotedLab(Lab):
     def fault(self, name: str, *arguments: str) -> None:
         self.told.append(" ".join((name, *arguments)))
 
+    def run_on(self, node, *command):
+        self.fault("shell", node, *command)
+
 
 class NotedCluster:
     """In place of `WatchedCluster`: replacements come at once."""
@@ -37,6 +40,11 @@ class NotedCluster:
         self.lab = NotedLab()
         self.marked: list[str] = []
         self.replaced: list[str] = []
+        scaling = SimpleNamespace(terminate_instance_in_auto_scaling_group=lambda **_: None)
+        self.deployment = SimpleNamespace(aws=SimpleNamespace(autoscaling=scaling))
+
+    def wait_until(self, *_):
+        pass
 
     def instances(self) -> dict[str, str]:
         return {name: f"i-{name}" for name in self.names}

@@ -8,6 +8,7 @@ from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Fault, Options
 from rabbitmq_ec2.operations.drill.faults.loss import lose, lose_overlapping, lose_queue_leader, power_cut
 from rabbitmq_ec2.operations.drill.faults.outage import freeze, partition, stop_consul
+from rabbitmq_ec2.operations.drill.faults.replacement import stop_during_replacement
 from rabbitmq_ec2.operations.drill.faults.volumes import detach_slowly, hold_volume
 from rabbitmq_ec2.operations.errors import OperationError
 
@@ -49,6 +50,7 @@ FAULTS: Sequence[tuple[str, Fault]] = (
     ("lose-during-partition", lose_during("cut", "heal")),
     ("lose-during-links-cut", lose_during("cut-links", "heal")),
     ("lose-during-freeze", lose_during("freeze", "thaw")),
+    ("stop-during-replacement", stop_during_replacement),
 )
 
 VOLUME_FAULTS: Sequence[tuple[str, Fault]] = (

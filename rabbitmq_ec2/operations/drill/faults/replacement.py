@@ -4,7 +4,11 @@ import time
 
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Options
+from rabbitmq_ec2.operations.drill.faults.loss import chosen_nodes
 from rabbitmq_ec2.operations.errors import OperationError
+
+SLOW_SECONDS = 150.0
+"""For which a slow replacement stays away. The agent needs about a minute to bring a stopped broker back."""
 
 
 def roll(cluster: WatchedCluster, _: Options) -> None:
@@ -44,6 +48,30 @@ def replace_undrained(cluster: WatchedCluster, node: str) -> None:
     cluster.mark(f"{node} is replaced, without a drain")
     _complete_terminating_hook(cluster, node, before)
     cluster.wait_replaced(node, before)
+
+
+def stop_during_replacement(cluster: WatchedCluster, options: Options) -> None:
+    """A drained node keeps the lock, because its replacement is slow. Meanwhile a peer's broker stops in its VM."""
+    slow, stopped = chosen_nodes(cluster, options, 2)
+    before = cluster.instances()[slow]
+    _terminate(cluster, before)
+    cluster.mark(f"{slow} is replaced")
+    cluster.wait_until(
+        "the replacement to boot",
+        lambda view: view.nodes[slow].instance_id != before and bool(view.nodes[slow].boot),
+        180,
+    )
+    first = cluster.instances()[slow]
+    cluster.lab.fault("power-cut", f"--replace-after={SLOW_SECONDS:g}", first)
+    cluster.mark(f"its replacement is lost, and the next one takes {SLOW_SECONDS:g} s")
+    cluster.wait_until(f"{slow} to drain", lambda view: not view.brokers[stopped].running.get(f"rabbit@{slow}"), 90)
+    cluster.lab.run_on(stopped, "rabbitmqctl", "stop_app")
+    cluster.mark(f"RabbitMQ stopped on {stopped}")
+    cluster.wait_until(f"{stopped} to fall silent", lambda view: not view.broker(stopped), 30)
+    cluster.wait_until(f"{stopped} to be restarted", lambda view: bool(view.broker(stopped)), SLOW_SECONDS)
+    cluster.mark(f"{stopped} runs again")
+    cluster.wait_replaced(slow, first, SLOW_SECONDS + 60)
+    cluster.mark(f"launched: {slow}")
 
 
 def _terminate(cluster: WatchedCluster, instance: str) -> None:
