@@ -24,12 +24,14 @@ from rabbitmq_ec2.operations.clients.trust import CA_BUNDLE
 from rabbitmq_ec2.settings.environment import EMULATED_ACCOUNT, StackKind
 from tests.lab.amqp_client import consume, publish
 from tests.lab.apart.checkouts import deployed
-from tests.lab.deployed import PROJECT
+from tests.lab.deployed import PROJECT, wait_until_ready
 from tests.unit.docs.manual import tokens
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
 NAME, PORT = "recovery", 4623
+REGION = "us-west-2"
+"""It has a spare zone."""
 VHOST, MESSAGES = "shop", 20
 ALL = list(range(MESSAGES))
 
@@ -61,7 +63,7 @@ class Site:
     def follow(self, heading, only=None, **values):
         """Any command that fails ends it."""
         script = "".join(text for number, text in steps(heading).items() if only is None or number in only)
-        values |= {"ENV": NAME, "CLUSTER": self.lab.environment.cluster_name}
+        values |= {"ENV": NAME, "CLUSTER": self.lab.environment.cluster_name, "export AWS_REGION": REGION}
         for name, value in values.items():
             script = re.sub(rf"^{name}=.*$", f"{name}={shlex.quote(value)}", script, flags=re.MULTILINE)
         print(output := self.checkouts.run(self.checkouts.new, "bash", "-euxo", "pipefail", "-c", script))
@@ -122,7 +124,7 @@ class Site:
 
 
 def as_production(settings):
-    text = (PROJECT / "environments/production.yaml").read_text()
+    text = (PROJECT / "environments/production.yaml").read_text().replace("eu-west-1", REGION)
     production = yaml.safe_load(text.replace(yaml.safe_load(text)["account"], EMULATED_ACCOUNT))
     del production["access"]["private_zone"]  # this machine could not resolve its names
     own = {key: settings[key] for key in ("name", "cluster_name", "aws_endpoint", "versions")}
@@ -218,3 +220,19 @@ def test_lost_bucket(site):
         s3.delete_bucket(Bucket=name)
     assert "restore complete" in site.follow("Lost bucket or Region")
     assert (site.is_bound(), site.take()) == (True, ALL)
+
+
+def test_lost_availability_zone(site):
+    site.back_up()
+    *kept, lost = site.lab.environment.availability_zones
+    site.run("lab", "fault", "power-cut", "--replace-after=3600", lost)
+    with site.channel() as channel:
+        publish(channel, "after the loss", MESSAGES)
+
+    site.follow("Lost Availability Zone", only=(1, 2))
+    site.follow("Lost file system", only=(1, 3, 4))
+    assert "restore complete" in site.follow("Lost Availability Zone", only=(1, 4, 5, 6))
+
+    assert site.take() == site.take("after the loss") == ALL
+    site.checkouts.settings["availability_zones"] = zones = [*kept, f"{REGION}d"]
+    assert [node.availability_zone for node in wait_until_ready(site.lab, lambda _: True)] == zones
