@@ -137,7 +137,7 @@ def refuse_a_delayed_message(channel: BlockingChannel) -> None:
 def leave_little(b: Host, c: Host, lab: Lab) -> None:
     """Queues, disk, memory, file handles and EFS: of each hardly anything is left."""
     with connected(lab.amqp_address()[0], lab.credentials()) as channel:
-        for queue in ("full", "orphan"):
+        for queue in ("full", "orphan", "hung"):
             channel.queue_declare(queue, durable=True)
         channel.basic_publish("", "full", b"x" * 900_000)
         channel.basic_publish("dead-letter", "", b"given up")
@@ -153,10 +153,10 @@ def leave_little(b: Host, c: Host, lab: Lab) -> None:
     c.run(["rabbitmqctl", "set_vm_memory_high_watermark", "absolute", "50MB"])
 
 
-def tell_members(lab: Lab, function: str, hosts: list[Host], member: str = MEMBER % "orphan") -> None:
+def tell_members(lab: Lab, function: str, hosts: list[Host]) -> None:
     """Stop or restart the members of a queue inside their brokers, which go on."""
     for host in hosts:
-        host.run(["rabbitmqctl", "eval", f"ra:{function}(quorum_queues, {member})."])
+        host.run(["rabbitmqctl", "eval", f"ra:{function}(quorum_queues, {MEMBER % 'orphan'})."])
 
 
 def break_off_rotation(lab: Lab, name: str) -> None:
@@ -230,13 +230,15 @@ def test_every_alarm_goes_off_by_its_cause_and_tells_somebody_once(alarmed: Lab)
     fail_backups(lab)
     [leader] = [queue["leader"] for queue in lab.broker().queues() if queue["name"] == "orphan"]
     by_node = dict(zip((f"rabbit@{node.name}" for node in lab.environment.nodes), (a, b, c), strict=True))
-    last = by_node.pop(leader)  # were it the first, the two others would elect another one
-    members = [*list(by_node.values())[:1], last]
-    for host in members:
+    last = by_node[leader]  # were it the first, the two others would elect another one
+    members = [next(host for host in (a, b, c) if host is not last), last]
+    for host in (a, b, c):
         host.run(["rabbitmqctl", "eval", REPAIRS_OFF])
     tell_members(lab, "stop_server", members)
     watch.until({"ALARM: crashed-queues"})
-    tell_members(lab, "stop_server", members, "{shop_unroutable, node()}")  # in two virtual hosts, it is an outage
+    [leader] = [queue["leader"] for queue in lab.broker().queues() if queue["name"] == "hung"]
+    hung = by_node[leader]
+    hung.run(["rabbitmqctl", "eval", f"sys:suspend({MEMBER % 'hung'})."])  # not a crash, so it is an outage
     break_off_rotation(lab, "administrator")
     lab.deployment.aws.secrets.rotate_secret(SecretId=f"{CLUSTER}/monitoring")  # last: its alarm lasts one minute
     reserves = ("full-queue", "held-messages", "delayed-messages-late", "local-disk", "memory", "file-handles")
@@ -246,7 +248,7 @@ def test_every_alarm_goes_off_by_its_cause_and_tells_somebody_once(alarmed: Lab)
         {"queues-without-leader", "rotation-function", "efs-burst-credits", "efs-throughput", "efs-io-limit"},
     )
     tell_members(lab, "restart_server", members)
-    tell_members(lab, "restart_server", members, "{shop_unroutable, node()}")
+    hung.run(["rabbitmqctl", "eval", f"sys:resume({MEMBER % 'hung'})."])
     ask(lab.paths, "efs-credits", gib=2150)
 
     lost = lab.environment.nodes[2]

@@ -8,6 +8,7 @@ import pytest
 
 from rabbitmq_ec2.cluster.limits import PROBE_VHOST
 from rabbitmq_ec2.operations.clients.nodes import read_nodes
+from rabbitmq_ec2.operations.drill.faults.repairs import REPAIRS_OFF
 from rabbitmq_ec2.operations.drill.faults.service import BREAKAGES, STATUS_SECONDS, Breakage
 from rabbitmq_ec2.operations.status.survey import survey
 from tests.lab.apart.checkouts import deployed, under_traffic
@@ -15,7 +16,7 @@ from tests.lab.deployed import wait_until_ready
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
-NAME, PORT = "probed", 4623
+NAME, PORT = "probed", 4625
 
 SIZE_LIMIT = "persistent_term:put(max_message_size, %d)."
 OTHER_FAULTS = {
@@ -73,13 +74,17 @@ def test_it_triggers_no_backup_shows_as_no_team_and_leaves_nothing_behind(lab, c
     def footprint():
         return min(evaluate(lab, 0, FOOTPRINT) for _ in range(6))  # between two checks
 
-    command(checkouts, "backup", "create")
+    deadline = time.monotonic() + 180
+    while not backups():  # of the environment's own virtual host and user
+        assert time.monotonic() < deadline
+        time.sleep(3)
     saved, before = backups(), footprint()
     time.sleep(140)
     assert (backups(), footprint()) == (saved, before)
     assert PROBE_VHOST not in command(checkouts, "status", "--json") + command(checkouts, "dead-letters", "list")
 
 
+@pytest.mark.expects_crash(r"ra_server_sup\}.*reason: killed", r"badmatch,\{error,\{shutdown,delete")  # no log, no stop
 def test_it_finds_a_stalled_log_a_stuck_id_server_and_a_wrong_size_limit(lab):
     for number, breakage in enumerate(OTHER_FAULTS.values()):
         evaluate(lab, number, breakage.begin)
@@ -95,11 +100,13 @@ def test_a_roll_replaces_three_failing_nodes_and_begins_with_the_worst(lab, chec
     functions = ["delayed delivery", "dead-lettering", "declarations"]
     with under_traffic(lab, "bystander"):
         for number, function in enumerate(functions):
+            evaluate(lab, number, REPAIRS_OFF)
             evaluate(lab, number, BREAKAGES[function].begin)
         wait_for_probes(lab, functions)
         names = [node.name for node in lab.environment.nodes]
         refusal = command(checkouts, "node", "terminate", names[0], "--yes", succeeds=False)
         assert "cannot take over" in " ".join(refusal.split())
         output = command(checkouts, "roll", "--yes", "--json")
+    print(command(checkouts, "logs", "--service", "agent", "--grep", "probe", "--since", "15m"))
     assert json.JSONDecoder().raw_decode(output)[0]["replaced"] == names[::-1]
     wait_for_probes(lab, ["passing"] * 3)
