@@ -64,15 +64,13 @@ class Volumes(NodeStorage):
         self._arns = [f"{here}:volume/{volume}" for volume in self.volume_ids.values()]
         self._instances, self._snapshots = f"{here}:instance/*", f"{prefix}:*::snapshot/*"
         self._ours = {"StringEquals": {"aws:ResourceTag/rabbitmq-cluster": environment.cluster_name}}
-        self.wildcards = {
-            "node": {self._instances: "Only instances with the cluster's tag."},
-            "backup": {self._snapshots: "Snapshot IDs are generated; only the cluster's can be deleted."},
-        }
+        of_backups = {self._snapshots: "Snapshot IDs are generated; only the cluster's can be deleted."}
         self._vault_keys = ""
         if vault := environment.backup.copy_vault_arn:
             _, partition, _, region, account, *_ = vault.split(":")
             self._vault_keys = f"arn:{partition}:kms:{region}:{account}:key/*"
-            self.wildcards["backup"][self._vault_keys] = "The copy vault's key is not known; it is used through EC2."
+            of_backups[self._vault_keys] = "The copy vault's key is not known; it is used through EC2."
+        self.wildcards = {"node": {self._instances: "Only instances with the cluster's tag."}, "backup": of_backups}
 
     def publish(self) -> None:
         self._part.publish("volume-ids", ",".join(self.volume_ids.values()), "EBS volumes with the nodes' data")

@@ -88,7 +88,7 @@ def zones_in_dns(backend: ELBv2Backend, zones_out: Collection[str]) -> dict[str,
 
 
 def _is_healthy_for_dns(group: FakeTargetGroup) -> bool:
-    minimum = group.attributes.get("target_group_health.dns_failover.minimum_healthy_targets.count", 1)
+    minimum = str(group.attributes.get("target_group_health.dns_failover.minimum_healthy_targets.count", 1))
     return minimum == "off" or list(getattr(group, "health", {}).values()).count("healthy") >= int(minimum)
 
 
