@@ -15,10 +15,10 @@ from rabbitmq_ec2.cluster.health import no_majority
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.lock import DRAINING
 from rabbitmq_ec2.cluster.report import Reporter
-from rabbitmq_ec2.node.drain.hand_over import transfer_leaders
 from rabbitmq_ec2.node.drain.quorum import Quorum
 from rabbitmq_ec2.node.drain.takeover import takeover_objection
 from rabbitmq_ec2.node.host import Host
+from rabbitmq_ec2.node.leaders import transfer_leaders
 
 POLL_SECONDS = 5.0
 

@@ -10,6 +10,7 @@ from rabbitmq_ec2.cluster.health import CatchUp, incomplete_queues, missing_node
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.node.drain.broken_queues import BrokenQueues
 from rabbitmq_ec2.node.host import Host
+from rabbitmq_ec2.node.leaders import spread_leaders
 from rabbitmq_ec2.node.steps.attempt import Attempt
 from rabbitmq_ec2.node.steps.feature_flags import save_feature_flags
 
@@ -27,9 +28,8 @@ def ready(boot: Attempt) -> None:
     boot.wait_for_others("the cluster", health.missing_nodes, limit=LIMIT_SECONDS)
     boot.wait_for_others("quorum queues", health.missing, limit=LIMIT_SECONDS)
     boot.wait_for_others("Consul", health.missing_votes, limit=LIMIT_SECONDS)
-    broker = host.broker("administrator")
-    broker.rebalance()
-    enable_feature_flags(broker)
+    spread_leaders(host)
+    enable_feature_flags(host.broker("administrator"))
     save_feature_flags(boot.host)
     order = host.fence.read().rebuild
     if order and host.fence.record_rebuilt(order):

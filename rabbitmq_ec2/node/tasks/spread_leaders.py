@@ -10,6 +10,7 @@ from rabbitmq_ec2.cluster.errors import ServerError, Unreachable
 from rabbitmq_ec2.cluster.health import CatchUp, missing_nodes, short_of_members, uneven_leaders
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.node.host import Host
+from rabbitmq_ec2.node.leaders import spread_leaders
 
 STEADY_SECONDS = 15.0
 """How long the cluster must be healthy with unbalanced leaders before a rebalance."""
@@ -18,7 +19,7 @@ IN_ORDER_SECONDS = 60.0
 """How long balanced leaders go unchecked while all nodes run. Listing all queues is the agent's costliest request."""
 
 PAUSE_SECONDS = 120.0
-"""The least time between rebalances, which move one leader at a time and may not reach a balance."""
+"""The least time between rebalances, which may not reach a balance."""
 
 
 class SpreadLeaders:
@@ -52,7 +53,7 @@ class SpreadLeaders:
                 return
             log.info("queue leaders are unbalanced: rebalancing")
             self._uneven.acted()
-            broker.rebalance()
+            spread_leaders(self._host)
         except Unreachable as error:
             self._uneven.note(False)
             if isinstance(error, ServerError):

@@ -1,5 +1,6 @@
 """Leader transfer, early elections and concurrent recovery, on three plain brokers."""
 
+from collections import Counter
 from operator import itemgetter
 
 import pytest
@@ -8,7 +9,7 @@ import requests
 from rabbitmq_ec2.lab.images.debian import DEBIAN
 from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.paths import cache_directory
-from rabbitmq_ec2.node.drain.hand_over import TRANSFER_LEADERS
+from rabbitmq_ec2.node.leaders import SPREAD_LEADERS, TRANSFER_LEADERS
 from tests.lab.apart.brokers import API, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
@@ -68,6 +69,19 @@ def test_a_draining_node_transfers_its_leaders_to_both_peers(brokers, queues):
         "b1@localhost",
         "b2@localhost",
     }
+
+
+@pytest.mark.parametrize("number", [1, 3])
+def test_leaders_are_spread_despite_a_crashed_queue_and_one_with_a_single_replica(brokers, queues, number):
+    with brokers.channel(3) as channel:
+        channel.queue_declare("single", durable=True, arguments={"x-quorum-initial-group-size": 1})
+    replicas = "[{'%2F_" + queues[0] + "', Node} || Node <- [node() | nodes()]]"
+    brokers.evaluate(f"[ok = ra:stop_server(quorum_queues, Id) || Id <- {replicas}].")
+    brokers.evaluate(SPREAD_LEADERS, number)
+    led = Counter(q["leader"] for q in brokers.api("GET", "queues?disable_stats=true") if q["name"] in queues[1:])
+    brokers.evaluate(f"[ra:restart_server(quorum_queues, Id) || Id <- {replicas}].")
+    brokers.api("DELETE", "queues/%2F/single")
+    assert sorted(led.values()) == [6, 6, 7]
 
 
 def test_a_draining_node_moves_its_stream_leaders_and_they_keep_their_messages(brokers):

@@ -45,7 +45,6 @@ class Queues:
         self.world.loopback.on("GET /api/quorum-status", statuses)
         self.world.loopback.on("GET /api/queues", listed)
         self.world.loopback.on("GET /api/health/checks/node-is-quorum-critical", {"queues": critical}, status=503)
-        self.world.programs.on("rabbitmq-upgrade", code=70 if critical else 0)
 
     def waits(self, *polls, limit=LONG):
         """Seconds until the check passes while the queues cycle through `polls`; None if it does not."""

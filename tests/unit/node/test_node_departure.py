@@ -11,11 +11,11 @@ from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.constructs.node import TERMINATE_HEARTBEAT_SECONDS
 from rabbitmq_ec2.node.drain import departure, hand_over
 from rabbitmq_ec2.node.drain.departure import Departure
-from rabbitmq_ec2.node.drain.hand_over import TRANSFER_LEADERS
 from rabbitmq_ec2.node.drain.quorum import Quorum
 from rabbitmq_ec2.node.drain.successor import ASK_EVERY_SECONDS
 from rabbitmq_ec2.node.drain.turn import Turn
 from rabbitmq_ec2.node.host import DEAD_STORAGE_SECONDS, Host
+from rabbitmq_ec2.node.leaders import TRANSFER_LEADERS
 from rabbitmq_ec2.node.machine import mount
 from rabbitmq_ec2.node.machine.services import BOOT, CONSUL, MOUNT, RABBITMQ, STOP_LIMIT_SECONDS
 from tests.unit.node.fakes import BEGIN, THROTTLED
@@ -23,7 +23,7 @@ from tests.unit.node.world import ME, NODE, PEERS, World, set_mounted
 
 OLD = "2026-02-01T00:00:00+00:00"
 NO_OTHER = "target group amqp has no other healthy target"
-CHECK = ("rabbitmq-upgrade", "await_online_quorum_plus_one")
+CHECK = "GET /api/health/checks/node-is-quorum-critical"
 
 STEPS = {
     f"systemctl stop {BOOT}": "stop boot",
@@ -367,11 +367,14 @@ def test_quorum_is_asked_cheaply_first_and_then_rabbitmqs_own_word_counts(scene:
     world, quorum = scene.world, Quorum(scene.host)
     world.cluster_runs(NODE, PEERS[0])
     assert quorum.missing() == f"2 of 3 nodes running, missing: rabbit@{PEERS[1]}"
-    assert world.programs.ran(*CHECK) == []
+    assert CHECK not in world.loopback.calls
     world.cluster_runs(NODE, *PEERS)
-    world.programs.on(*CHECK, code=70, output="Error: no quorum")
-    assert quorum.missing() == "await_online_quorum_plus_one: Error: no quorum"
-    world.programs.on(*CHECK)
+    world.loopback.on(CHECK, {"error": "no quorum"}, status=500)
+    assert "HTTP 500" in str(quorum.missing())
+    khepri = {"name": "rabbitmq_metadata", "virtual_host": "(not applicable)", "type": "process"}
+    world.loopback.on(CHECK, {"queues": [khepri]}, status=503)
+    assert quorum.missing() == "without this node, these would lose their majority: rabbitmq_metadata"
+    world.loopback.on(CHECK, {"status": "ok"})
     assert quorum.missing() is None
 
 
@@ -381,8 +384,7 @@ def test_quorum_is_asked_cheaply_first_and_then_rabbitmqs_own_word_counts(scene:
 )
 def test_what_needs_the_node_is_named_but_an_unreplicated_stream_blocks_no_update(scene, kind, members, waits):
     critical = {"queues": [{"name": "log", "virtual_host": "/", "type": kind}]}
-    scene.world.programs.on(*CHECK, code=70)
-    scene.world.loopback.on("GET /api/health/checks/node-is-quorum-critical", critical, status=503)
+    scene.world.loopback.on(CHECK, critical, status=503)
     stream = {"name": "log", "vhost": "/", "type": "stream", "members": ["rabbit@node"] * members}
     scene.world.loopback.on("GET /api/queues", [stream] if kind == "rabbit_stream_queue" else [])
     reason = "without this node, these would lose their majority: log"

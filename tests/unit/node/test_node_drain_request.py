@@ -8,7 +8,7 @@ from rabbitmq_ec2.cluster.broker import WITHOUT_MEMBER
 from rabbitmq_ec2.cluster.commands import Result
 from rabbitmq_ec2.cluster.limits import PROBE_VHOST
 from rabbitmq_ec2.cluster.lock import DRAINING, LOCK, REQUEST_LIFETIME, MaintenanceLock
-from rabbitmq_ec2.node.drain.hand_over import TRANSFER_LEADERS
+from rabbitmq_ec2.node.leaders import TRANSFER_LEADERS
 from rabbitmq_ec2.node.tasks.leave_cluster import LeaveCluster
 from tests.unit.node.fakes import THROTTLED
 from tests.unit.node.test_node_departure import CHECK, STOP, Scene, probes
@@ -131,7 +131,7 @@ def test_a_peer_whose_probe_begins_to_fail_postpones_the_drain(scene):
 
 
 def test_a_queue_that_the_probe_left_behind_holds_back_no_drain(scene):
-    scene.world.programs.react(*CHECK, reaction=lambda _: Result(69, ""))
+    scene.world.loopback.on(CHECK, status=500)
     left = {"virtual_host": PROBE_VHOST, "name": NODE, "type": "rabbit_quorum_queue"}
     scene.world.loopback.on(f"GET /api/{WITHOUT_MEMBER}", {"queues": [left]}, status=503)
     assert scene.host.broker().without_member() == []

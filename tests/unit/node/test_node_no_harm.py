@@ -17,6 +17,7 @@ from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.migration_plugins import ITEM
 from rabbitmq_ec2.cluster.rotation import ORDERS, Order
 from rabbitmq_ec2.node.agent import TASKS, Task
+from rabbitmq_ec2.node.leaders import SPREAD_LEADERS
 from rabbitmq_ec2.node.machine.files import write
 from rabbitmq_ec2.node.machine.services import BOOT, CONSUL, RABBITMQ
 from rabbitmq_ec2.node.tasks import restart_dead_broker, suspend_clients
@@ -26,7 +27,7 @@ from tests.unit.node.world import ADDRESS, ME, NODE, PEERS, SERVES, USERS, World
 FORMER = f"{USERS['administrator'].username}-2"
 """A login that was replaced long ago, and that a client still uses."""
 
-HARMFUL_REQUESTS = {"POST /api/rebalance/queues", "DELETE /v1/operator/raft/peer", f"DELETE /api/users/{FORMER}"}
+HARMFUL_REQUESTS = {"DELETE /v1/operator/raft/peer", f"DELETE /api/users/{FORMER}"}
 
 
 @pytest.fixture
@@ -130,7 +131,7 @@ def test_a_witness_that_is_wrong_costs_no_running_service(
     told = [command for command in well.programs.calls if command[0] == "systemctl"]
     assert [command for command in told if command[1] not in ("is-active", "show")] == []
     assert [command for command in well.programs.calls if suspend_clients.CLOSE in command] == []
-    assert well.programs.ran("rabbitmq-plugins") == []
+    assert well.programs.ran("rabbitmq-plugins") == well.programs.ran("rabbitmqctl", "eval", SPREAD_LEADERS) == []
     assert HARMFUL_REQUESTS.isdisjoint(well.loopback.calls)
     assert "deregister" not in [call for [call] in well.load_balancing.calls]
     assert well.autoscaling.calls == []

@@ -5,13 +5,15 @@ import sys
 
 import pytest
 
-from rabbitmq_ec2.cluster.commands import Result, run
+from rabbitmq_ec2.cluster.commands import run
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.lock import LOCK
+from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.node.machine.file_locks import CONFIRMED, LOCAL, UNLOCKED, lock_states
 from rabbitmq_ec2.node.machine.services import CONSUL, RABBITMQ
 from rabbitmq_ec2.node.tasks.broker_restart import REASON
 from rabbitmq_ec2.node.tasks.regain_locks import RegainLocks
+from tests.unit.node.test_node_departure import CHECK
 from tests.unit.node.world import ME, NODE, PEERS, set_mounted
 
 
@@ -67,14 +69,14 @@ def test_the_restart_waits_for_a_quorum_without_this_node_and_checks_it_under_th
 
     def no_quorum(_):
         holders.append(world.dynamodb.item(LOCK).get("holder_node"))
-        return Result(69, "a peer is catching up")
+        return Answer(503, {"queues": [{"name": "orders", "virtual_host": "/"}]})
 
     look(CONFIRMED, CONFIRMED)
-    world.programs.react("rabbitmq-upgrade", "await_online_quorum_plus_one", reaction=no_quorum)
-    with pytest.raises(NotYet, match="a peer is catching up"):
+    world.loopback.answers[CHECK] = no_quorum
+    with pytest.raises(NotYet, match="would lose their majority: orders"):
         look(CONFIRMED, LOCAL)
     assert (holders, world.dynamodb.item(LOCK), world.systemd.asked) == ([NODE], {}, [])
-    world.programs.on("rabbitmq-upgrade")
+    world.loopback.on(CHECK, {"status": "ok"})
     assert look(CONFIRMED, LOCAL) == [RABBITMQ]
 
 

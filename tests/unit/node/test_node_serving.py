@@ -4,6 +4,7 @@ import pytest
 
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.lock import LOCK
+from rabbitmq_ec2.node.leaders import SPREAD_LEADERS
 from rabbitmq_ec2.node.machine.services import CONSUL, RABBITMQ
 from rabbitmq_ec2.node.steps.attempt import Attempt
 from tests.unit.node.boots import run
@@ -113,7 +114,7 @@ def test_the_next_node_may_leave_only_once_every_node_votes_in_consul(world: Wor
     assert report["detail"] == f"Consul: not yet voting: {NODE}"
 
 
-REBALANCE = "POST /api/rebalance/queues"
+REBALANCE = ("rabbitmqctl", "eval", SPREAD_LEADERS)
 
 
 def test_leaders_are_spread_once_every_member_has_the_whole_log(world: World, started: Attempt) -> None:
@@ -128,10 +129,10 @@ def test_leaders_are_spread_once_every_member_has_the_whole_log(world: World, st
     asked: list[bool] = []
 
     def catch_up() -> None:
-        asked.append(REBALANCE in world.loopback.calls)
+        asked.append(bool(world.programs.ran(*REBALANCE)))
         members[0]["Last Log Index"] = 9
 
     world.clock.later(30, catch_up)
     run(started, "ownership", "storage", "ready")
     assert asked == [False]
-    assert world.loopback.calls.count(REBALANCE) == 1
+    assert len(world.programs.ran(*REBALANCE)) == 1

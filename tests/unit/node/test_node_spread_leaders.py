@@ -4,8 +4,9 @@ from typing import Any
 
 import pytest
 
+from rabbitmq_ec2.cluster.commands import Result
 from rabbitmq_ec2.cluster.lock import MaintenanceLock
-from rabbitmq_ec2.cluster.loopback import Answer
+from rabbitmq_ec2.node.leaders import SPREAD_LEADERS
 from rabbitmq_ec2.node.tasks.spread_leaders import STEADY_SECONDS, SpreadLeaders
 from tests.unit.node.world import NODE, PEERS, World
 
@@ -35,11 +36,11 @@ class Cluster:
         loopback.on("GET /api/nodes", lambda: [{"name": name, "running": up} for name, up in self.running.items()])
         for number in range(6):
             loopback.on(f"GET /api/queues/quorum/%2F/q{number}/status", lambda: self.status)
-        loopback.answers["POST /api/rebalance/queues"] = self._rebalance
+        world.programs.react("rabbitmqctl", "eval", SPREAD_LEADERS, reaction=self._rebalance)
 
-    def _rebalance(self, _: Any) -> Answer:
+    def _rebalance(self, _: Any) -> Result:
         self.asked += 1
-        return Answer(204, "")
+        return Result(0, "")
 
     def spread(self) -> None:
         """As a rebalance leaves them."""

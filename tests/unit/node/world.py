@@ -242,7 +242,6 @@ class World:
         for check in (WITHOUT_LEADER, WITHOUT_MEMBER):
             self.loopback.on(f"GET /api/{check}", {"status": "ok"})
         self.loopback.on("GET /api/feature-flags", [])
-        self.loopback.on("POST /api/rebalance/queues", status=204)
 
 
 def issue_certificate(command: list[str]) -> Result:

@@ -1,0 +1,108 @@
+"""Moves the leaders of quorum queues and streams: away from a node that drains, and back to an even spread."""
+
+from __future__ import annotations
+
+from rabbitmq_ec2.cluster.journal import log
+from rabbitmq_ec2.node.host import Host
+
+LIMIT_SECONDS = 60.0
+
+_TRANSFER = """
+Peers = [{erpc:call(Node, rabbit_fifo, version, [], 5000), Node}
+         || Node <- rabbit_maintenance:primary_replica_transfer_candidate_nodes()],
+Deadline = erlang:monotonic_time(second) + 45,
+Await = fun
+    Await({Name, _} = Leader, 0) ->
+        [catch ra:ping({Name, Node}, 4000) || Node <- [Peer || {_, Peer} <- Peers] ++ [node()]],
+        maps:get(state, ra:key_metrics(Leader)) =:= await_condition
+            andalso {ra:stop_server(quorum_queues, Leader), ra:restart_server(quorum_queues, Leader)};
+    Await({Name, _} = Leader, Tries) ->
+        timer:sleep(20),
+        lists:member(ra_leaderboard:lookup_leader(Name), [Leader, undefined]) andalso Await(Leader, Tries - 1)
+end,
+Transfer = fun({Name, _} = Leader, Nodes) ->
+    erlang:monotonic_time(second) < Deadline
+        andalso lists:any(fun(Node) -> ra:transfer_leadership(Leader, {Name, Node}) =:= ok end, Nodes)
+        andalso Await(Leader, 50)
+end,
+TransferAll = fun(Moves) ->
+    Shares = maps:groups_from_list(fun({N, _}) -> N rem 8 end, lists:enumerate(Moves)),
+    Workers = [spawn_monitor(fun() -> [catch Transfer(Leader, Nodes) || {_, {Leader, Nodes}} <- Share] end)
+               || Share <- maps:values(Shares)],
+    [receive {'DOWN', Monitor, _, _, _} -> ok end || {_, Monitor} <- Workers]
+end,
+"""
+"""Names one candidate for each queue, and transfers eight at a time, whose votes share an fsync.
+
+If a transfer hangs for a second, the leader restarts as a follower and the others hold an election; Ra would wait for
+30 s. The pings first let busy replicas get to the transfer. Left stopped, the replica would stall its node's consumers.
+"""
+
+TRANSFER_LEADERS = (
+    _TRANSFER
+    + """
+Oldest = [Node || {Version, Node} <- Peers, Version =:= element(1, lists:min(Peers))],
+TransferAll([{amqqueue:get_pid(Queue), case N rem 2 of 0 -> Oldest; 1 -> lists:reverse(Oldest) end}
+             || {N, Queue} <- lists:enumerate(rabbit_amqqueue:list_local_leaders())]),
+Move = fun Move(Stream, Nodes, Tries) ->
+    Tries > 0 andalso Nodes =/= [] andalso erlang:monotonic_time(second) < Deadline
+        andalso (catch rabbit_stream_coordinator:restart_stream(Stream, #{preferred_leader_node => hd(Nodes)}))
+            =:= {ok, node()}
+        andalso Move(Stream, lists:reverse(Nodes), Tries - 1)
+end,
+lists:foldl(fun(Stream, Nodes) ->
+    Replicas = maps:get(nodes, amqqueue:get_type_state(Stream), []),
+    Move(Stream, [Node || Node <- Nodes, lists:member(Node, Replicas)], 3),
+    lists:reverse(Nodes)
+end, [Node || {_, Node} <- Peers],
+[Stream || Stream <- rabbit_amqqueue:list_by_type(rabbit_stream_queue),
+           is_pid(amqqueue:get_pid(Stream)), node(amqqueue:get_pid(Stream)) =:= node()]).
+"""
+)
+"""RabbitMQ's drain stops all leaders at once. The elections then wait for each other's fsyncs and can split the vote.
+During an upgrade this chooses an old node: replicas do not vote for a newer one.
+
+RabbitMQ's drain leaves a stream's leader in place, and hides it from clients until the broker stops. So each stream
+holds an election here. The longest log wins over the preferred node, so a busy leader can win again; after three
+attempts it is left to the election that follows the stop.
+"""
+
+SPREAD_LEADERS = (
+    _TRANSFER
+    + """
+All = [node() | [Node || {_, Node} <- Peers]],
+spawn(fun() -> catch rabbit_amqqueue:rebalance(stream, <<".*">>, <<".*">>) end),
+lists:usort([rabbit_fifo:version() | [Version || {Version, _} <- Peers]]) =:= [rabbit_fifo:version()]
+andalso global:trans({spread_leaders, self()}, fun() ->
+    Leaders = [Leader || Queue <- rabbit_amqqueue:list_by_type(rabbit_quorum_queue),
+                         All -- rabbit_amqqueue:get_quorum_nodes(Queue) =:= [], {Name, _} <- [amqqueue:get_pid(Queue)],
+                         {_, _} = Leader <- [ra_leaderboard:lookup_leader(Name)]],
+    Most = ceil(length(Leaders) / length(All)),
+    Led = [{Node, [Leader || {_, On} = Leader <- Leaders, On =:= Node]} || Node <- All],
+    Surplus = [Leader || {_, Own} <- Led, {N, Leader} <- lists:enumerate(Own), N > Most],
+    Room = lists:sort([{N, [Node]} || {Node, Own} <- Led, N <- lists:seq(1, Most), N > length(Own)]),
+    length(TransferAll(lists:zip(Surplus, [Nodes || {_, Nodes} <- lists:sublist(Room, length(Surplus))])))
+end, All, 3).
+"""
+)
+"""RabbitMQ's own rebalance exits at the first queue whose leader has crashed or is being deleted. It also counts streams
+and unreplicated queues into a node's share, and one transfer that hangs stalls its queue for 30 s.
+
+Quorum queues stay where they are during an upgrade, in which a newer node cannot win their elections.
+"""
+
+
+def transfer_leaders(host: Host) -> None:
+    """Move the leaders of this node's quorum queues and streams to its peers. The node keeps serving."""
+    _evaluate(host, TRANSFER_LEADERS, "leader transfer failed, so the remaining queues hold elections")
+
+
+def spread_leaders(host: Host) -> None:
+    """Give each serving node its share of the leaders. A queue that cannot move now stays where it is."""
+    _evaluate(host, SPREAD_LEADERS, "rebalancing the leaders failed")
+
+
+def _evaluate(host: Host, expression: str, failure: str) -> None:
+    result = host.run(["rabbitmqctl", "eval", expression], limit=LIMIT_SECONDS)
+    if not result.ok:
+        log.warning("%s: %s", failure, result.output[-300:])
