@@ -85,8 +85,8 @@ andalso global:trans({spread_leaders, self()}, fun() ->
 end, All, 3).
 """
 )
-"""RabbitMQ's own rebalance exits at the first queue whose leader has crashed or is being deleted. It also counts streams
-and unreplicated queues into a node's share, and one transfer that hangs stalls its queue for 30 s.
+"""RabbitMQ's own rebalance exits at the first queue whose leader has crashed or is being deleted. It also counts
+streams and unreplicated queues into a node's share, and one transfer that hangs stalls its queue for 30 s.
 
 Quorum queues stay where they are during an upgrade, in which a newer node cannot win their elections.
 """
