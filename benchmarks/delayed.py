@@ -3,7 +3,7 @@
     python -m benchmarks.delayed --env local [--quick]
 
 It needs a deployed lab (`make deploy`), and no other lab beside it: brokers, clients and everything else share this
-machine's CPU. It takes about an hour; `--quick` takes a twentieth of the messages.
+machine's CPU. It takes about two hours; `--quick` takes a twentieth of the messages.
 """
 
 import argparse
@@ -12,19 +12,18 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.delayed_load import Load, Result, run
+from benchmarks.delayed_backlog import CASES, Backlog
 from rabbitmq_ec2.cluster.limits import DELAYED
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
-from rabbitmq_ec2.operations.clients.fast_amqp import Address
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
+from rabbitmq_ec2.operations.drill.delayed_load import Load, Result, address_of, run
 from rabbitmq_ec2.operations.drill.faults import Options
 from rabbitmq_ec2.operations.drill.faults.loss import power_cut
 from rabbitmq_ec2.operations.drill.faults.replacement import roll
@@ -34,20 +33,15 @@ from rabbitmq_ec2.settings.load import load_environment
 HEALTHY_SECONDS = 300.0
 """Until a cluster is healthy again after a power cut."""
 
-SLOWED_DOWN = 0.5
-"""The sample is over before the brokers are busy: no more than this part of its rate is sure to be kept up."""
-
 COUNTERS = "cat /proc/$(pgrep -o beam.smp)/io"
 
 
 class Benchmark:
     """The measurements, each a row or more of the table."""
 
-    def __init__(self, cluster: WatchedCluster, part: float) -> None:
+    def __init__(self, cluster: WatchedCluster, part: float, cases: Sequence[str]) -> None:
         self._cluster, self._part = cluster, part
-        address = urlsplit(cluster.deployment.parameter("amqp-endpoint"))
-        user = cluster.deployment.credentials("administrator")
-        self._addresses = [Address(str(address.hostname), address.port or 5672, user.username, user.password)]
+        self._addresses, self._cases = [address_of(cluster.deployment)], cases
         self._broker = broker_of(cluster.deployment)
         self.table = Table("what", "measured", "goal", title="delayed messages")
 
@@ -118,29 +112,8 @@ class Benchmark:
         )
 
     def many(self) -> None:
-        """A million at once: the first is due when all should have been published, by the rate of a sample."""
-        count = self._count(1_000_000)
-        rate = self._run(Load("benchmark-sample", count // 50, (5.0, 10.0))).rate
-        begins = time.time() + 10 + count / rate / SLOWED_DOWN
-        memory = 0.0
-
-        def watch_memory() -> None:
-            nonlocal memory
-            while time.time() < begins:
-                nodes = self._broker.get("nodes?columns=mem_used,mem_limit", list)
-                memory = max(memory, *(node["mem_used"] / node["mem_limit"] for node in nodes))
-                time.sleep(5)
-
-        due = (begins, begins + count / rate)
-        started = time.time()
-        result = self._run(Load("benchmark-many", count, (0.0, 0.0), due=due, patience=900), watch_memory)
-        waiting = int(count * min(1, (begins - started) / result.published_seconds))
-        # what is due is delivered at the same time, and is not compared
-        waited = max(1, int(10 * waiting / count))
-        rates = ", ".join(f"{count / 10 / seconds:.0f}" for seconds in result.tenths[:waited])
-        self._row(f"{count:,} published, {waiting:,} waiting at once", f"{result.lost} lost", "0 lost")
-        self._row("published a second, each tenth until the first is due", rates, "at most 20 % less")
-        self._row("peak node memory, share of the watermark", f"{memory:.0%}", "below 100 %")
+        """A backlog of a million."""
+        Backlog(self._cluster, self._count(1_000_000), self._row).measure(self._cases)
 
 
 def main() -> None:
@@ -149,10 +122,12 @@ def main() -> None:
     parser.add_argument("--env", default="local")
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--only", choices=["publishing", "lateness", "losses", "many"], action="append")
+    parser.add_argument("--case", choices=CASES, action="append", help="of `many`, after its baseline")
+    parser.add_argument("--part", type=float, default=1, help="share of the messages")
     arguments = parser.parse_args()
     deployment = Deployment(load_environment(arguments.env))
     with tempfile.TemporaryDirectory() as logs, WatchedCluster(deployment, Path(logs)) as cluster:
-        benchmark = Benchmark(cluster, 0.05 if arguments.quick else 1)
+        benchmark = Benchmark(cluster, 0.05 if arguments.quick else arguments.part, arguments.case or CASES)
         for name in arguments.only or ("publishing", "lateness", "losses", "many"):
             getattr(benchmark, name)()
         Console(highlight=False).print(benchmark.table)

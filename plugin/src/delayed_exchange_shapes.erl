@@ -154,7 +154,8 @@ of_replica(Q) ->
       fun() ->
           {Ra, Leader} = ra_leaderboard:lookup_leader(Ra),
           true = delayed_exchange_broker:leads(amqqueue:get_name(Q)) =:= (Leader =:= node()),
-          #{state := _, last_index := _, commit_index := _, snapshot_index := _} = ra:key_metrics({Ra, node()})
+          #{state := _, last_index := _, commit_index := _, snapshot_index := _, last_applied := _} =
+              ra:key_metrics({Ra, node()})
       end},
      {failover, "failure detector",
       fun() ->

@@ -68,6 +68,19 @@ topic_test_() ->
 a_pattern_of_many_hashes_is_matched_at_once_test() ->
     ?assertNot(delayed_exchange_topic:matches_any(<<(binary:copy(<<"#.a.">>, 60))/binary, "b">>, [lists:duplicate(120, <<"a">>)])).
 
+topic_index_finds_what_a_scan_finds_test() ->
+    Keys = fun(Words) -> [iolist_to_binary(lists:join(".", Key))
+                          || A <- Words, B <- Words, C <- Words, Key <- [[], [A], [A, B], [A, B, C]]] end,
+    Bindings = [{Pattern, queue} || Pattern <- lists:usort(Keys(["a", "b", "", "*", "#"]))],
+    Index = delayed_exchange_topic:index(Bindings),
+    [?assertEqual(Matching(Bindings), Matching(delayed_exchange_topic:lookup(Words, Index)))
+     || Key <- lists:usort(Keys(["a", "b", "c", "", "*"])), Words <- [[delayed_exchange_topic:words(Key)]],
+        Matching <- [fun(Some) -> lists:sort([P || {P, _} <- Some, delayed_exchange_topic:matches_any(P, Words)]) end]].
+
+topic_index_leaves_few_candidates_test() ->
+    Index = delayed_exchange_topic:index([{<<"*.device.", (integer_to_binary(N))/binary, ".#">>, N} || N <- lists:seq(1, 10000)]),
+    ?assertMatch([{_, 77}], delayed_exchange_topic:lookup([delayed_exchange_topic:words(<<"eu.device.77.on">>)], Index)).
+
 %% ---- Safeguards ----
 
 %% The AMQP 1.0 values are the largest of each size in IEEE 754-2008, and -7.50.

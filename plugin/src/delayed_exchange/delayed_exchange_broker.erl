@@ -94,11 +94,7 @@ route(#exchange{name = Name} = X, Msg, Options) ->
         true -> has_queue(Name) orelse ensure_queue(Name), [queue_of(Name)]
     end.
 
-%% RabbitMQ's topic index holds only exchanges of type `topic`. A row of another shape raises, so nothing is dropped.
-route_now(<<"topic">>, #exchange{name = Name}, Msg, _) ->
-    Keys = [delayed_exchange_topic:words(Key) || Key <- mc:routing_keys(Msg)],
-    [Row#route_by_source.destination || Row <- ets:lookup(rabbit_khepri_route_by_source, Name),
-                                        delayed_exchange_topic:matches_any(Row#route_by_source.key, Keys)];
+route_now(<<"topic">>, #exchange{name = Name}, Msg, _) -> delayed_exchange_topic:route(Name, mc:routing_keys(Msg));
 route_now(_, X, Msg, Options) -> (inner(X)):route(X, Msg, Options).
 
 inner_type(#exchange{arguments = Args}) ->

@@ -1,7 +1,7 @@
 %% Keeps one worker for each delay queue that this node leads.
 -module(delayed_exchange_manager).
 -behaviour(gen_server).
--export([start_link/0, look/0, late/1, tell_late/2]).
+-export([start_link/0, look/0, late/1, tell_late/2, workers/0]).
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
 %% Milliseconds between checks, and so the longest that a new leader waits for a worker.
@@ -27,6 +27,8 @@ late(QName) ->
     end.
 
 tell_late(QName, Milliseconds) -> ets:insert(?MODULE, entry(QName, Milliseconds)).
+
+workers() -> ets:info(?MODULE, size).
 
 entry(QName, Milliseconds) -> {QName, Milliseconds, erlang:monotonic_time(millisecond)}.
 

@@ -11,13 +11,15 @@
 %% Milliseconds for which settlements and returns are batched, into one command each.
 -define(SETTLE_AFTER, 20).
 -define(RETURN_AFTER, 1000).
-%% Bytes of messages in memory, above which no more are read from the queue.
+%% Bytes of messages in memory, above which no more are read from the queue: for one worker, and for all on a node.
 -define(MOST, 64000000).
+-define(MOST_OF_ALL, 256000000).
 %% Messages in flight, not counting those for silent queues. After a crash these may arrive twice.
 -define(MOST_GOING, 5000).
 %% Milliseconds without an answer after which a target queue gets no more messages (SILENT), and after which its
-%% unconfirmed messages are returned for a retry (LOST). These may then reach it twice.
--define(SILENT, 2000).
+%% unconfirmed messages are returned for a retry (LOST). These may then reach it twice. SILENT outlasts an election and a
+%% saturated node's confirms, because retries are paced and let younger messages go first.
+-define(SILENT, 15000).
 -define(LOST, 60000).
 %% Milliseconds for a worker to finish its deliveries in flight after a leader change.
 -define(LEAVE, 1500).
@@ -27,7 +29,10 @@
 -record(state, {queue,
                 exchange,
                 client,                 % of the delay queue
-                unread = queue:new(),   % events of that queue, while `bytes` is above MOST
+                reader,
+                unread = queue:new(),   % deliveries of that queue, for the reader
+                is_reading = false,
+                most = ?MOST,
                 held = gb_trees:empty(),% {due, id} => message: not due yet
                 going = #{},            % id => #going{}
                 bytes = 0,              % of held and going
@@ -43,7 +48,7 @@
                 leaving}).              % the caller of leave/1
 
 -record(going, {due, size, open, left = []}). % open: queues yet to answer; left: queues that refused
--record(target, {sender, out = 0, heard}).    % out: number of messages without an answer
+-record(target, {sender, out = 0, heard, is_silent = false}). % out: number of messages without an answer
 
 start_link(QName) -> gen_server:start_link(?MODULE, QName, []).
 
@@ -52,18 +57,24 @@ leave(Pid) -> try gen_server:call(Pid, leave, ?LEAVE) catch exit:_ -> ok end.
 
 init(QName) ->
     process_flag(trap_exit, true),
+    delayed_exchange_topic:keep_index(),
     {ok, #state{queue = QName, exchange = delayed_exchange_broker:exchange_of(QName)}, {continue, consume}}.
 
 handle_continue(consume, #state{queue = QName} = S) ->
     erlang:send_after(1000, self(), look),
-    {noreply, S#state{client = delayed_exchange_broker:consume(QName)}}.
+    {ok, Reader} = delayed_exchange_reader:start_link(self(), QName),
+    {noreply, S#state{reader = Reader, client = delayed_exchange_broker:consume(QName)}}.
 
 handle_call(leave, From, S) -> next(S#state{leaving = From}).
 
-handle_cast({queue_event, _, _} = Event, #state{bytes = Bytes, unread = Unread} = S) when Bytes > ?MOST ->
-    {noreply, S#state{unread = queue:in(Event, Unread)}};
-handle_cast({queue_event, _, _} = Event, S) -> hear(Event, S).
+handle_cast({queue_event, _, _} = Event, #state{unread = Unread} = S) ->
+    case delayed_exchange_reader:is_delivery(Event) of
+        true -> next(S#state{unread = queue:in({erlang:monotonic_time(millisecond), Event}, Unread)});
+        false -> hear(Event, S)
+    end.
 
+handle_info({read, Event}, S) -> hear(Event, S#state{is_reading = false});
+handle_info(stale, #state{leaving = undefined} = S) -> next(S#state{leaving = {self(), stale}}); % for a new worker
 handle_info({sent, QName, News}, S) -> next(lists:foldl(fun(New, A) -> sent(QName, New, A) end, S, News));
 handle_info({gone, QName}, S) -> next(give_up(QName, taken, S));
 handle_info(due, S) -> next(fired(due, S));
@@ -74,6 +85,7 @@ handle_info(look, S) ->
         true -> {stop, normal, S#state{client = undefined}};
         false -> look(S)
     end;
+handle_info({'EXIT', Reader, Reason}, #state{reader = Reader} = S) -> {stop, Reason, S};
 handle_info({'EXIT', Pid, Reason}, #state{targets = Targets} = S) ->
     case [QName || QName := #target{sender = Sender} <- Targets, Sender =:= Pid] of
         [QName] -> next(give_up(QName, refused, S)); % its sender crashed
@@ -132,11 +144,17 @@ next(#state{leaving = From, going = Going} = S0) when From =/= undefined, map_si
     {stop, normal, S#state{client = undefined}};
 next(#state{leaving = From} = S) when From =/= undefined -> {noreply, S};
 next(S0) ->
-    #state{bytes = Bytes, unread = Unread} = S = send_due(S0),
-    case Bytes =< ?MOST andalso queue:out(Unread) of
-        {{value, Event}, Rest} -> hear(Event, S#state{unread = Rest});
+    #state{bytes = Bytes, most = Most, unread = Unread} = S = send_due(S0),
+    case not S#state.is_reading andalso Bytes =< Most andalso not is_behind(S) andalso queue:out(Unread) of
+        {{value, Delivery}, Rest} ->
+            delayed_exchange_reader:read(S#state.reader, Delivery),
+            {noreply, S#state{unread = Rest, is_reading = true}};
         _ -> {noreply, S}
     end.
+
+%% A backlog stays in the queue, where a small message takes far less memory than here.
+is_behind(#state{held = Held}) ->
+    gb_trees:size(Held) >= ?MOST_GOING andalso element(1, element(1, gb_trees:smallest(Held))) < delayed_exchange_time:now().
 
 send_due(#state{held = Held, going = Going, stuck = Stuck} = S) ->
     case gb_trees:is_empty(Held) orelse map_size(Going) >= ?MOST_GOING + Stuck of
@@ -166,8 +184,7 @@ go(Due, Id, Msg0, #state{exchange = XName, going = Going} = S) ->
 send({QName, _} = Target, Id, Msg, #state{targets = Targets} = S0) ->
     Now = delayed_exchange_time:now(),
     case Targets of
-        #{QName := #target{out = Out, heard = Heard}} when Out > 0, Now - Heard > ?SILENT ->
-            answered(QName, refused, Id, S0);
+        #{QName := #target{is_silent = true}} -> answered(QName, refused, Id, S0);
         #{QName := #target{sender = Sender, out = Out, heard = Heard0} = T} ->
             delayed_exchange_sender:send(Sender, Target, Msg, Id),
             Heard = case Out of 0 -> Now; _ -> Heard0 end,
@@ -180,7 +197,8 @@ send({QName, _} = Target, Id, Msg, #state{targets = Targets} = S0) ->
 sent(QName, {Answer, Ids}, #state{targets = Targets0} = S) ->
     Targets = case Targets0 of
                   #{QName := #target{out = Out} = T} ->
-                      Targets0#{QName := T#target{out = Out - length(Ids), heard = delayed_exchange_time:now()}};
+                      Targets0#{QName := T#target{out = Out - length(Ids), heard = delayed_exchange_time:now(),
+                                                  is_silent = false}};
                   _ -> Targets0 % given up meanwhile
               end,
     lists:foldl(fun(Id, A) -> answered(QName, Answer, Id, A) end, S#state{targets = Targets}, Ids).
@@ -248,6 +266,15 @@ return(#state{queue = QName, return = Return} = S0) ->
 is_replaced(#state{queue = QName, held = Held, going = Going}) ->
     gb_trees:is_empty(Held) andalso map_size(Going) =:= 0 andalso not delayed_exchange_broker:is_consumer(QName).
 
+%% A silent queue's messages are not kept until LOST if they leave no memory for those of other queues.
+look_at(QName, #target{out = Out, heard = Heard} = T, #state{targets = Targets, bytes = Bytes, most = Most} = S) ->
+    case delayed_exchange_time:now() - Heard of
+        Silence when Out =:= 0, Silence > ?LOST -> give_up(QName, taken, S);
+        Silence when Out =:= 0; Silence =< ?SILENT -> S;
+        Silence when Silence > ?LOST; Bytes > Most -> give_up(QName, refused, S);
+        _ -> S#state{stuck = S#state.stuck + Out, targets = Targets#{QName := T#target{is_silent = true}}}
+    end.
+
 look(#state{queue = QName, exchange = XName, late = {Minute0, Most, Last}, going = Going} = S0) ->
     erlang:send_after(1000, self(), look),
     Now = delayed_exchange_time:now(),
@@ -258,12 +285,8 @@ look(#state{queue = QName, exchange = XName, late = {Minute0, Most, Last}, going
                        [S0#state.strays, rabbit_misc:rs(QName)]),
     Turns = #{Left => Turn || Left := Turn <- S0#state.turns, Turn > Now},
     S1 = case Now div 60000 of Minute0 -> S0; Minute -> S0#state{late = {Minute, 0, Most}} end,
-    S = maps:fold(fun(Target, #target{out = Out, heard = Heard}, A) when Now - Heard > ?LOST ->
-                          give_up(Target, case Out of 0 -> taken; _ -> refused end, A);
-                     (_, #target{out = Out, heard = Heard}, A) when Now - Heard > ?SILENT ->
-                          A#state{stuck = A#state.stuck + Out};
-                     (_, _, A) -> A
-                  end, S1#state{stuck = 0, strays = 0, turns = Turns}, S1#state.targets),
+    Share = min(?MOST, ?MOST_OF_ALL div max(1, delayed_exchange_manager:workers())),
+    S = maps:fold(fun look_at/3, S1#state{stuck = 0, strays = 0, turns = Turns, most = Share}, S1#state.targets),
     %% RabbitMQ's health checks report a probe's queue while it exists, because it has one replica.
     Alone = case quorum_compat_queue:is_of_probe(QName) of true -> 0; false -> S#state.alone end,
     case {delayed_exchange_broker:exists(XName), Alone} of

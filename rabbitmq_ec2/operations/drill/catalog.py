@@ -9,6 +9,7 @@ from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Fault
 from rabbitmq_ec2.operations.drill.faults.backups import lose_queues, restore_vhost, ten_backups
 from rabbitmq_ec2.operations.drill.faults.busy_roll import roll_busy, roll_saturated
+from rabbitmq_ec2.operations.drill.faults.delayed_backlog import delayed_backlog
 from rabbitmq_ec2.operations.drill.faults.file_system import break_efs, insert_file_system, lose_efs, remove_file_system
 from rabbitmq_ec2.operations.drill.faults.flood import fill_delayed_exchange, fill_queue
 from rabbitmq_ec2.operations.drill.faults.full_disk import fill_volumes
@@ -184,6 +185,12 @@ DRILLS: Sequence[Drill] = (
         "the publisher gets nacks; other clients keep 90% of their throughput",
         fill_delayed_exchange(70),
         min_rate=0.9,
+    ),
+    load_drill(
+        "delayed-backlog",
+        "100,000 delayed messages come due in random order, at half of the measured capacity",
+        "each arrives once, and 99% at most 1 s late",
+        delayed_backlog,
     ),
     Drill(
         "noisy-team",

@@ -3,16 +3,23 @@
 import multiprocessing
 import random
 import struct
+import sys
 import time
 from array import array
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
+from itertools import cycle
+from multiprocessing.process import BaseProcess
 from typing import Any
+from urllib.parse import urlsplit
 
 import pika
 
+from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.fast_amqp import Address, Connection, Consumer, Publisher
+from rabbitmq_ec2.operations.errors import OperationError
 
-QUEUES = 4
 BODY = struct.Struct(">Id")
 """Number of the message, and the time at which it is due."""
 
@@ -38,6 +45,14 @@ class Load:
     """Between these times, instead of after a delay."""
     patience: float = 120.0
     """Seconds after the last is due, within which it must have come."""
+    ordered: bool = False
+    """Whether the times in `due` follow the order of publishing."""
+    destinations: int = 4
+    """Queues."""
+    exchanges: int = 1
+    """Delayed exchanges. Several get their messages from an ordinary one."""
+    topic_bindings: int = 0
+    """If not 0, the exchange routes by topic, and has this many more bindings that match nothing."""
 
     @property
     def delayed(self) -> bool:
@@ -46,8 +61,19 @@ class Load:
 
     @property
     def queues(self) -> list[str]:
-        """One for each routing key."""
-        return [f"{self.name}-{number}" for number in range(QUEUES)]
+        """Their names."""
+        return [f"{self.name}-{number}" for number in range(self.destinations)]
+
+    @property
+    def keys(self) -> list[str]:
+        """The routing keys, which the messages take in turn."""
+        return [f"eu.device.{number}.on" for number in range(max(self.destinations, self.exchanges))]
+
+    def delay_ms(self, number: int, now: float) -> int:
+        """Of one message. One that is published after its time still passes the delay queue."""
+        least, most = (self.due[0] - now, self.due[1] - now) if self.due else self.delays
+        share = number / self.count if self.ordered else random.random()  # noqa: S311
+        return max(int(self.delayed), int(1000 * (least + share * (most - least))))
 
 
 @dataclass
@@ -68,6 +94,8 @@ class Result:
     """Seconds, sorted; of first deliveries."""
     arrived_seconds: float = 0.0
     """Between the first and the last."""
+    longest_gap: float = 0.0
+    """Seconds between two arrivals."""
 
     def late_ms(self, part: float) -> float:
         """The lateness that this part of all messages did not exceed."""
@@ -77,6 +105,11 @@ class Result:
     def rate(self) -> float:
         """Published and confirmed, a second."""
         return self.confirmed / self.published_seconds
+
+    @property
+    def delivery_rate(self) -> float:
+        """Messages a second between the first arrival and the last."""
+        return len(self.late) / self.arrived_seconds
 
 
 def connect(addresses: list[Address], kind: type[Any], *arguments: Any, **options: Any) -> Any:
@@ -98,28 +131,33 @@ def set_up(address: Address, load: Load) -> None:
     parameters = pika.ConnectionParameters(address.host, address.port, address.vhost, credentials)
     with pika.BlockingConnection(parameters) as connection:
         channel = connection.channel()
-        if load.delayed:
-            channel.exchange_declare(
-                load.name, "x-delayed-message", durable=True, arguments={"x-delayed-type": "direct"}
-            )
+        delayed = partial(channel.exchange_declare, exchange_type="x-delayed-message", durable=True)
+        if load.delayed and load.exchanges == 1:
+            delayed(load.name, arguments={"x-delayed-type": "topic" if load.topic_bindings else "direct"})
         else:
             channel.exchange_declare(load.name, "direct", durable=True)
-        for number, queue in enumerate(load.queues):
+        for queue in load.queues:
             channel.queue_delete(queue)
             channel.queue_declare(queue, durable=True, arguments={"x-queue-type": "quorum"})
-            channel.queue_bind(queue, load.name, str(number))
+        for key, queue in zip(load.keys, cycle(load.queues), strict=False):
+            source = load.name if load.exchanges == 1 else f"{load.name}-{key}"
+            if source != load.name:
+                delayed(source, arguments={"x-delayed-type": "direct"})
+                channel.exchange_bind(source, load.name, key)
+            channel.queue_bind(queue, source, key)
+        for number in range(load.topic_bindings):
+            channel.queue_bind(load.queues[0], load.name, f"*.device.other{number}.#")
 
 
 def publish(addresses: list[Address], load: Load, results: Any) -> None:
     """Everything, until it is confirmed."""
-    keys = [str(number) for number in range(QUEUES)]
     result, left, sent = Result(), list(range(load.count))[::-1], 0
     started = heard = time.monotonic()
     publisher: Publisher | None = None
     while left or (publisher and publisher.unconfirmed):
         try:
             if publisher is None:
-                publisher = connect(addresses, Publisher, load.name, keys, load.size)
+                publisher = connect(addresses, Publisher, load.name, load.keys, load.size)
                 heard = time.monotonic()
             room = min(
                 load.window - publisher.open, len(left), int((time.monotonic() - started) * load.rate) - sent + 1
@@ -127,8 +165,7 @@ def publish(addresses: list[Address], load: Load, results: Any) -> None:
             if (room >= min(BATCH, len(left)) and room > 0) or (room > 0 and load.rate < 1e8):
                 batch, now = [], time.time()
                 for number in (left.pop() for _ in range(min(room, BATCH))):
-                    least, most = (load.due[0] - now, load.due[1] - now) if load.due else load.delays
-                    delay = int(1000 * random.uniform(least, most))  # noqa: S311
+                    delay = load.delay_ms(number, now)
                     batch.append((number, delay if load.delayed else None, BODY.pack(number, now + delay / 1000)))
                 publisher.publish(batch)
                 sent += len(batch)
@@ -146,7 +183,7 @@ def publish(addresses: list[Address], load: Load, results: Any) -> None:
                 heard = time.monotonic()
                 time.sleep(0.001)
         except OSError as error:
-            print("publisher:", repr(error)[:120], flush=True)
+            print("publisher:", repr(error)[:120], file=sys.stderr)
             if publisher:
                 result.published_again.update(publisher.unconfirmed)
                 left += publisher.unconfirmed
@@ -184,9 +221,10 @@ def consume(addresses: list[Address], load: Load, results: Any, published: Any) 
                 seen[number] = 1
                 missing -= 1
                 late.append(now - due)
+                result.longest_gap = max(result.longest_gap, now - (last or now))
                 first, last = first or now, now
         except OSError as error:
-            print("consumer:", repr(error)[:120], flush=True)
+            print("consumer:", repr(error)[:120], file=sys.stderr)
             if consumer:
                 consumer.close()
                 consumer = None
@@ -194,23 +232,50 @@ def consume(addresses: list[Address], load: Load, results: Any, published: Any) 
     results.put(result)
 
 
-def run(addresses: list[Address], load: Load, *, consumed: bool = True, meanwhile: Any = None) -> Result:
-    """Publish a load and consume it. `meanwhile` is called beside it."""
+def _result_of(process: BaseProcess, results: Any) -> Result:
+    while results.empty() and process.is_alive():
+        time.sleep(0.2)
+    if results.empty():
+        raise OperationError("a client could not reach the cluster for two minutes", "See `rabbitmq-ec2 status`.")
+    result: Result = results.get()
+    return result
+
+
+def address_of(deployment: Deployment) -> Address:
+    """The load balancer, for the administrator."""
+    endpoint, user = urlsplit(deployment.parameter("amqp-endpoint")), deployment.credentials("administrator")
+    return Address(str(endpoint.hostname), endpoint.port or 5672, user.username, user.password)
+
+
+def run(
+    addresses: list[Address],
+    load: Load,
+    *,
+    declared: bool = True,
+    published: bool = True,
+    consumed: bool = True,
+    meanwhile: Callable[[], object] | None = None,
+) -> Result:
+    """Declare, publish and consume a load, or leave some of that to the caller. `meanwhile` is called beside it."""
     connect(addresses, Connection).close()
-    set_up(addresses[0], load)
+    if declared:
+        set_up(addresses[0], load)
     context = multiprocessing.get_context("fork")
-    out, back, published = context.Queue(), context.Queue(), context.Event()
+    out, back, is_published = context.Queue(), context.Queue(), context.Event()
     publisher = context.Process(target=publish, args=(addresses, load, out), daemon=True)
-    consumer = context.Process(target=consume, args=(addresses, load, back, published), daemon=True)
-    publisher.start()
-    if consumed:
-        consumer.start()
-    if meanwhile:
-        meanwhile()
-    result: Result = out.get()
-    published.set()
-    if consumed:
-        came: Result = back.get()
-        result.lost, result.twice = came.lost, came.twice - result.published_again
-        result.late, result.arrived_seconds = came.late, came.arrived_seconds
+    consumer = context.Process(target=consume, args=(addresses, load, back, is_published), daemon=True)
+    clients = [publisher] * published + [consumer] * consumed
+    try:
+        for client in clients:
+            client.start()
+        if meanwhile:
+            meanwhile()
+        result = _result_of(publisher, out) if published else Result()
+        is_published.set()
+        came = _result_of(consumer, back) if consumed else Result()
+    finally:
+        for client in clients:
+            client.terminate()
+    result.lost, result.twice = came.lost, came.twice - result.published_again
+    result.late, result.arrived_seconds, result.longest_gap = came.late, came.arrived_seconds, came.longest_gap
     return result
