@@ -1,4 +1,4 @@
-"""A large backlog of delayed messages on the NFS model, against a shovel: `python -m benchmarks.delayed --only many`."""
+"""A large backlog of delayed messages on the NFS model, against a shovel. `benchmarks.delayed` runs it."""
 
 import subprocess
 import threading
