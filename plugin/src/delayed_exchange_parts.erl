@@ -70,7 +70,8 @@ problem(Seconds) ->
 %% Null while the broker starts or stops.
 status() ->
     case rabbit:is_booted() of
-        true -> #{node => node(), parts => #{Part => state(Part) || Part <- ?PARTS}, problem => problem(?SHOWN)};
+        true -> #{node => node(), parts => #{Part => state(Part) || Part <- ?PARTS}, problem => problem(?SHOWN),
+                  near_delivery_limit => safeguard_redeliveries:recent()};
         false -> null
     end.
 

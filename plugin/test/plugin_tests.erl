@@ -195,3 +195,12 @@ a_part_that_is_off_stops_its_modules_only_test_() ->
      end || {Off, Stopped} <- [{compatibility, [quorum_compat, quorum_compat_tx]}, {backup, [message_backup_api]},
                                {failover, [quorum_failover, quorum_recovery, quorum_repair]},
                                {quorum_repair, [quorum_repair]}]].
+
+%% ---- Priorities ----
+
+ranks_keep_the_order_of_priorities_and_fit_a_quorum_queue_test() ->
+    [begin
+         Ranks = [safeguard_priorities:rank(Priority, Most) || Priority <- [undefined | lists:seq(0, 255)]],
+         ?assertEqual({0, Ranks, min(Most, 31)}, {hd(Ranks), lists:sort(Ranks), lists:last(Ranks)}),
+         ?assertEqual(lists:seq(0, min(Most, 15)), lists:sublist(Ranks, 2, min(Most, 15) + 1))
+     end || Most <- lists:seq(0, 255)].

@@ -46,6 +46,10 @@ class VirtualHost:
     """The budget for all its queues. Not in `repr`, whose digest tells an upgrade which virtual hosts have changed."""
     max_channels: int | None = field(default=None, repr=False)
     max_consumers: int | None = field(default=None, repr=False)
+    max_retained_messages: int | None = field(default=None, repr=False)
+    max_retained_bytes: int | None = field(default=None, repr=False)
+    delivery_limits: Mapping[str, int] = field(default_factory=dict, repr=False)
+    """By queue name or wildcard; -1 is no limit."""
 
 
 @dataclass(frozen=True)

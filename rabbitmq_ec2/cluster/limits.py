@@ -48,8 +48,24 @@ OF_PLUGIN = ("drop-head:", "stream-limit:", "stream-segment:")
 BUDGET_TAG = "max-bytes="
 """With a number, the tag of a virtual host that has a budget (plugin/src/budgets/vhost_budget.erl)."""
 
-LIMIT_TAGS = {"max_bytes": BUDGET_TAG, "max_channels": "max-channels=", "max_consumers": "max-consumers="}
+LIMIT_TAGS = {
+    "max_bytes": BUDGET_TAG,
+    "max_channels": "max-channels=",
+    "max_consumers": "max-consumers=",
+    "max_retained_messages": "max-retained-messages=",
+    "max_retained_bytes": "max-retained-bytes=",
+}
 """By setting, the tags of all the limits that the plugin enforces. Only an administrator can change a tag."""
+
+FREE_QUEUES = 2
+"""Exclusive queues of each connection that `max_queues` leaves out (safeguard_declarations.erl)."""
+
+DELIVERY_LIMIT = "delivery-limit:"
+"""The name prefix of the operator policies that give some queues a delivery limit of their own."""
+
+NEVER_POISONED = r"\.DQ$|^mqtt-subscription-"
+"""Queues without a delivery limit. Dramatiq holds delayed tasks unacknowledged and does not run them from there. An
+MQTT client cannot reject a message, and QoS 1 promises it every one however often its connection breaks."""
 
 DELAYED = "amq.delayed."
 """The name prefix of the queues in which the plugin keeps delayed messages. These are already confirmed, so no team's
@@ -94,6 +110,18 @@ def operator_policies(queues: Queues) -> dict[str, Policy]:
         STREAMS: _policy(".*", "streams", 0, {"max-length-bytes": queues.stream_bytes}),
         CLASSIC_QUEUES: _policy(".*", "classic_queues", 0, cap),
     }
+
+
+def delivery_limit_policies(queues: Queues, limits: Mapping[str, int]) -> dict[str, Policy]:
+    """Operator policies by name. A `*` in a key of `limits` stands for any text. The highest matching limit wins."""
+    caps = operator_policies(queues)[QUORUM_QUEUES]["definition"]
+    found = {DELIVERY_LIMIT: _policy(NEVER_POISONED, "quorum_queues", 1, {**caps, "delivery-limit": -1})}
+    for priority, name in enumerate(sorted(limits, key=lambda name: (limits[name] < 0, limits[name], name)), 2):
+        pattern = f"^{'.*'.join(map(re.escape, name.split('*')))}$"
+        found[DELIVERY_LIMIT + name] = _policy(
+            pattern, "quorum_queues", priority, {**caps, "delivery-limit": limits[name]}
+        )
+    return found
 
 
 def policies(*, keep: bool = True) -> dict[str, Policy]:

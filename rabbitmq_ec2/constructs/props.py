@@ -189,13 +189,15 @@ class QueuesProps(TypedDict, total=False):
 
 
 class VirtualHostLimitsProps(TypedDict, total=False):
-    """What one team may use in total. A limit that is set nowhere does not apply."""
+    """What one team may use in total. A limit that is set nowhere does not apply, unless it names a default."""
 
     max_connections: int | None
     max_channels: int | None
     max_consumers: int | None
     max_queues: int | None
     max_bytes: int | str | Size | None
+    max_retained_messages: int | None
+    max_retained_bytes: int | str | Size | None
 
 
 class QueueOverridesProps(TypedDict, total=False):
@@ -290,9 +292,12 @@ class VirtualHostProps(TypedDict, total=False):
     max_consumers: int | None
     max_queues: int | None
     max_bytes: int | str | Size | None
+    max_retained_messages: int | None
+    max_retained_bytes: int | str | Size | None
     owner: Required[str]
     default_queue_type: Literal["quorum", "classic", "stream"]
     queues: QueueOverridesProps
+    delivery_limits: Mapping[str, int]
     dead_lettering: bool
     policies: Mapping[str, PolicyProps]
     monitoring: QueueMonitoringProps

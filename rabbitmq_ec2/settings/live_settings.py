@@ -47,6 +47,9 @@ def _virtual_host(vhost: teams.VirtualHost, caps: Queues, defaults: teams.Virtua
         max_bytes=vhost.max_bytes,
         max_channels=vhost.max_channels,
         max_consumers=vhost.max_consumers,
+        max_retained_messages=vhost.max_retained_messages,
+        max_retained_bytes=vhost.max_retained_bytes,
+        delivery_limits=vhost.delivery_limits,
     )
 
 

@@ -115,7 +115,7 @@ class QueueOverrides(Section):
 
 
 class VirtualHostLimits(Section):
-    """What one team may use in total. A limit that is set nowhere does not apply."""
+    """What one team may use in total. A limit that is set nowhere does not apply, unless it names a default."""
 
     max_connections: int | None = Field(
         default=None, ge=0, le=1_000_000, description="0 to 1,000,000 connections, to contain a leak. Open ones stay."
@@ -139,7 +139,7 @@ class VirtualHostLimits(Section):
         ge=0,
         le=1_000_000,
         description="0 to 1,000,000 queues, to contain a leak. Each delayed exchange counts as one; the three "
-        "dead-letter queues do not count.",
+        "dead-letter queues do not count, nor do two exclusive queues of each connection.",
     )
     max_bytes: int | None = Field(
         default=None,
@@ -147,6 +147,20 @@ class VirtualHostLimits(Section):
         le=1024**5,
         description="Budget for the messages in all quorum and classic queues, 1 MiB to 1,024 TiB, to contain a "
         "backlog. Above it, the team's publishers are refused. Needs RabbitMQ 4.3 or later.",
+    )
+    max_retained_messages: int | None = Field(
+        default=None,
+        ge=1,
+        le=1_000_000,
+        description="1 to 1,000,000 MQTT topics with a retained message on each node, which keeps them all in memory. "
+        "Default: 5,000. Enforced from RabbitMQ 4.3.",
+    )
+    max_retained_bytes: int | None = Field(
+        default=None,
+        ge=1024**2,
+        le=512 * 1024**2,
+        description="1 to 512 MiB of retained MQTT messages on each node, which rewrites them all every 2 s while they "
+        "change. Above it, only those of up to 4 KiB are accepted. Default: 16 MiB. Enforced from RabbitMQ 4.3.",
     )
 
 
@@ -160,6 +174,12 @@ class VirtualHost(VirtualHostLimits):
         "power cut; classic queues are not replicated either.",
     )
     queues: QueueOverrides = Field(default_factory=QueueOverrides, description="Overrides the cluster's queue limits.")
+    delivery_limits: dict[Name, Annotated[int, Field(ge=-1, le=1_000_000)]] = Field(
+        default_factory=dict,
+        max_length=100,
+        description="By queue name, in which * stands for any text: 0 to 1,000,000 failed deliveries before a message "
+        "is dead-lettered, or -1 for no limit. For consumers that hold messages across their restarts. Up to 100.",
+    )
     dead_lettering: bool = Field(
         default=True, description="Keep rejected and poison messages in the queue dead-letter; false discards them."
     )

@@ -103,7 +103,6 @@ copy({#resource{virtual_host = VHost, name = Name} = QName, _} = Log, Ranges, #s
     case ask(Log, {copy, Ranges}, Sink) of
         {done, complete, _} -> complete;
         {done, compacted, Gone} -> {compacted, Gone};
-        {failed, {skipped, Count}} -> missing(QName, Count, <<"they are compressed, or not AMQP messages">>, Sink);
         {failed, Reason} -> timer:sleep(?DELETION), unreadable(QName, Reason, Sink);
         deleted -> complete
     end.

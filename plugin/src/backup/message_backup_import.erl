@@ -68,18 +68,25 @@ parse(Request) ->
 messages(Bytes) -> message_backup_terms:messages(Bytes).
 
 append_new(QName, #{first := First, messages := Messages, running := IsRunning, via := Via} = Request) ->
-    First =:= 0 andalso quorum_compat_overflow:reconcile_queue(lookup(QName)), % a new stream may restart for it
+    First =:= 0 andalso quorum_compat_overflow:reconcile_queue(lookup(QName)),
     Q = lookup(QName),
     Into = case Via of none -> Q; _ -> lookup(rabbit_misc:r(QName, queue, Via)) end,
     admit(Q, Request),
     #{position := Done, ahead := Ahead} = Tally = tally(Q, Into, Request),
     First =< Done orelse throw(earlier_messages_are_missing),
-    Fates = [{Number, fate(Message, Into, QName, Tally)}
+    IsStream = amqqueue:get_type(Into) =:= rabbit_stream_queue,
+    Fates = [{Number, case IsStream of
+                          true -> {add, Message};
+                          false -> fate(message_backup_stream:as_message(Message), Into, QName, Tally)
+                      end}
              || {Number, Message} <- lists:enumerate(First, Messages), Number >= Done, not lists:member(Number, Ahead)],
     New = [{Number, Message} || {Number, {add, Message}} <- Fates],
-    {Fitting, Excess} = case IsRunning andalso New =/= [] of true -> fit(New, room(Into), []); false -> {New, []} end,
+    {Fitting, Excess} = case IsRunning andalso not IsStream andalso New =/= [] of true -> fit(New, room(Into), []); false -> {New, []} end,
     Fitting =:= [] orelse save(QName, Request, Tally#{sending := length(Fitting)}),
-    {Refused, Unconfirmed} = publish(Into, Fitting, IsRunning),
+    {Refused, Unconfirmed} = case lists:keymember(stream_entry, 1, [Message || {_, Message} <- Fitting]) of
+                                 true -> {[], message_backup_stream:append(Into, Fitting, ?SILENCE)};
+                                 false -> publish(Into, Fitting, IsRunning)
+                             end,
     Added = [Number || {Number, _} <- Fitting] -- (Refused ++ Unconfirmed),
     Position = lists:min([max(Done, First + length(Messages)) | Excess ++ Refused ++ Unconfirmed]),
     Counted = #{added => length(Added), uncertain => length(Unconfirmed),
@@ -147,12 +154,12 @@ save(QName, #{key := Key, via := Via}, #{position := Position} = Tally) ->
 
 %% ---- Limits. A quorum queue takes all that is sent before it says that it is full, and `drop-head` refuses nothing ----
 
-%% A queue's free capacity: {Messages, Bytes, IsEmpty}. A stream is never full, because its limits are its retention.
+%% A queue's free capacity: {Messages, Bytes, IsEmpty}.
 room(Q) ->
     {Messages, Bytes} = used(amqqueue:get_type(Q), Q),
     Left = fun(Limit, Used) ->
                    case rabbit_queue_type_util:args_policy_lookup(Limit, fun erlang:min/2, Q) of
-                       Most when is_integer(Most), is_integer(Used) -> Most - Used;
+                       Most when is_integer(Most) -> Most - Used;
                        _ -> 1 bsl 62
                    end
            end,
@@ -167,7 +174,6 @@ used(rabbit_quorum_queue, Q) ->
              Sum([enqueue_message_bytes, discard_message_bytes, discard_checkout_message_bytes])};
         _ -> throw(queue_is_full_or_unavailable)
     end;
-used(rabbit_stream_queue, _) -> {unlimited, unlimited};
 used(_, Q) ->
     [{_, Messages}, {_, Bytes}] = rabbit_amqqueue:info(Q, [messages_ready, message_bytes_ready]),
     {Messages, Bytes}.

@@ -5,8 +5,7 @@
 %%   live             {Position, the ranges up to it that may hold messages}
 %%   {copy, Ranges}   sends batches to the caller; `compacted` if settled entries were gone, else `complete`
 %%
-%% The caller is also told how many entries were gone. A stream's messages that cannot be decoded are skipped, and the
-%% reader then exits with {skipped, Count}.
+%% The caller is also told how many entries were gone.
 -module(message_backup_reader).
 -include_lib("rabbit_common/include/rabbit.hrl").
 -export([node_of/1, priorities/1, run/4, cause/2]).
@@ -41,13 +40,12 @@ run(Q, Priority, Request, Caller) ->
               (Messages) -> send(Messages, 0, <<>>, Caller, Ref)
            end,
     exit(try {done, read(amqqueue:get_type(Q), Q, Request, Send)}
-         catch throw:{skipped, _} = Skipped -> Skipped;
-               _:Reason:Stack -> cause(Reason, Stack)
+         catch _:Reason:Stack -> cause(Reason, Stack)
          end).
 
 %% Returns the bytes sent. An empty batch shows that the reader is alive.
 send([Message | Rest], Count, Data, Caller, Ref) when byte_size(Data) < ?BATCH_BYTES ->
-    Term = term_to_iovec(mc:prepare(store, Message)),
+    Term = term_to_iovec(case Message of {stream_entry, _} -> Message; _ -> mc:prepare(store, Message) end),
     Size = iolist_size(Term),
     Longer = case Size < ?BATCH_BYTES of
                  true -> <<Data/binary, Size:32, (iolist_to_binary(Term))/binary>>;
@@ -78,10 +76,7 @@ read(rabbit_stream_queue, Q, live, _) ->
     {Last, [{First, Last}]};
 read(rabbit_stream_queue, Q, {copy, [{From, _} | _] = Ranges}, Send) ->
     {ok, Log} = osiris:init_reader(amqqueue:get_pid(Q), From, {{?MODULE, self()}, []}),
-    case copy_chunks(Log, From, element(2, lists:last(Ranges)), Send, 0) of
-        0 -> complete;
-        Skipped -> throw({skipped, Skipped})
-    end;
+    copy_chunks(Log, From, element(2, lists:last(Ranges)), Send);
 
 read(rabbit_classic_queue, Q, last, Send) -> element(1, read(rabbit_classic_queue, Q, live, Send));
 read(rabbit_classic_queue, Q, live, _) ->
@@ -186,19 +181,18 @@ intersection(_, _) -> [].
 
 %% ---- Streams: a reader sees committed chunks only ----
 
-%% Returns the number of messages skipped.
-copy_chunks(Log0, From, To, Send, Skipped) ->
+copy_chunks(Log0, From, To, Send) ->
     case osiris_log:chunk_iterator(Log0) of
-        {end_of_stream, _} -> Skipped;
-        {ok, #{chunk_id := Id}, _, _} when Id > To -> Skipped;
-        {ok, #{chunk_id := Id}, _, Log} when Id < From -> copy_chunks(Log, From, To, Send, Skipped);
-        {ok, _, Iterator, Log} -> copy_chunks(Log, From, To, Send, Skipped + copy_chunk(Iterator, [], 0, Send))
+        {end_of_stream, _} -> complete;
+        {ok, #{chunk_id := Id}, _, _} when Id > To -> complete;
+        {ok, #{chunk_id := Id}, _, Log} when Id < From -> copy_chunks(Log, From, To, Send);
+        {ok, _, Iterator, Log} -> copy_chunk(Iterator, [], 0, Send), copy_chunks(Log, From, To, Send)
     end.
 
 %% A chunk holds all that the writer had pending, which can be many large messages.
 copy_chunk(Iterator, Entries, Bytes, Send) when Bytes >= ?BATCH_BYTES ->
-    Skipped = send_entries(Entries, Send),
-    Skipped + copy_chunk(Iterator, [], 0, Send);
+    send_entries(Entries, Send),
+    copy_chunk(Iterator, [], 0, Send);
 copy_chunk(Iterator0, Entries, Bytes, Send) ->
     case osiris_log:iterator_next(Iterator0) of
         end_of_chunk -> send_entries(Entries, Send);
@@ -207,20 +201,7 @@ copy_chunk(Iterator0, Entries, Bytes, Send) ->
             copy_chunk(Iterator, [Entry | Entries], Bytes + max(Size, ?BATCH_BYTES div ?BATCH_MESSAGES), Send)
     end.
 
-send_entries(Reversed, Send) ->
-    Decoded = lists:flatmap(fun decode/1, lists:reverse(Reversed)),
-    Send([Message || {ok, Message} <- Decoded]),
-    lists:sum([Count || {skipped, Count} <- Decoded]).
-
-%% Stream protocol clients can store arbitrary bytes, and RabbitMQ does not decompress their batches.
-decode({batch, Count, 0, _, Data}) ->
-    Decoded = [One || <<0:1, Size:31, Record:Size/binary>> <= Data, One <- decode(Record)],
-    [{skipped, max(0, Count - length(Decoded))} | Decoded];
-decode({batch, Count, _, _, _}) -> [{skipped, Count}];
-decode(Record) ->
-    try [{ok, message_backup_terms:check(mc:prepare(store, mc_amqp:init_from_stream(Record, #{x => <<>>, rk => [<<>>]})))}]
-    catch _:_ -> [{skipped, 1}]
-    end.
+send_entries(Reversed, Send) -> Send(lists:flatmap(fun message_backup_stream:saved/1, lists:reverse(Reversed))).
 
 %% ---- Classic queues: the index lists each persistent message until it is acknowledged (rabbit_variable_queue.erl) ----
 

@@ -26,6 +26,7 @@ decode(Bytes) ->
     end.
 
 %% What a queue's state machine would crash on must fail here. Times are kept within the range of its timers.
+check({stream_entry, Entry} = Saved) -> true = message_backup_stream:check(Entry), Saved;
 check({mc, Protocol, Data, #{} = Annotations}) ->
     Message = {mc, Protocol, Data, maps:map(fun bounded/2, Annotations)},
     true = lists:member(Protocol, [mc_amqpl, mc_amqp, mc_mqtt]) andalso is_data(Message),

@@ -9,7 +9,7 @@
 -behaviour(rabbit_msg_interceptor).
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("amqp10_common/include/amqp10_framing.hrl").
--export([register/0, unregister/0, intercept/4, is_over/1, verdict/2, limits/1]).
+-export([register/0, unregister/0, intercept/4, is_over/1, verdict/2, limits/1, tags/2, is_will/0]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 -rabbit_boot_step({?MODULE, [{description, "byte budgets of virtual hosts"},
@@ -72,7 +72,14 @@ refuse(amqp10, Args) ->
     throw({link_error, #'v1_0.error'{condition = ?V_1_0_AMQP_ERROR_RESOURCE_LIMIT_EXCEEDED,
                                      description = {utf8, unicode:characters_to_binary(io_lib:format(?REFUSAL, Args))}}});
 refuse(amqp091, Args) -> rabbit_misc:precondition_failed(?REFUSAL, Args);
-refuse(_, [_, VHost]) -> exit({shutdown, {over_budget, VHost}}).
+refuse(_, [_, VHost]) -> is_will() orelse exit({shutdown, {over_budget, VHost}}).
+
+%% No client is left to publish an MQTT will again. Its connection has unregistered itself by then.
+is_will() ->
+    case get('$initial_call') of
+        {rabbit_mqtt_reader, _, _} -> not lists:member(self(), rabbit_networking:local_non_amqp_connections());
+        _ -> false
+    end.
 
 %% ---- Summing queue sizes ----
 
@@ -102,10 +109,11 @@ handle_info(_, Reports) -> {noreply, Reports}.
 
 %% By virtual host, the number in its tag `Name=N`, which rabbitmq_ec2/node/reconcile/limits.py sets.
 limits(Name) ->
-    #{vhost:get_name(VHost) => Limit
-      || VHost <- rabbit_vhost:all(), Tag <- vhost:get_tags(VHost),
-         [Key, Digits] <- [binary:split(rabbit_data_coercion:to_binary(Tag), <<"=">>)], Key =:= Name,
-         {Limit, <<>>} <- [string:to_integer(Digits)], is_integer(Limit)}.
+    #{vhost:get_name(VHost) => Limit || VHost <- rabbit_vhost:all(), Limit <- tags(Name, VHost)}.
+
+tags(Name, VHost) ->
+    [Limit || Tag <- vhost:get_tags(VHost), [Key, Digits] <- [binary:split(rabbit_data_coercion:to_binary(Tag), <<"=">>)],
+              Key =:= Name, {Limit, <<>>} <- [string:to_integer(Digits)], is_integer(Limit)].
 
 sum(Budgets, _) when map_size(Budgets) =:= 0 -> store([]);
 sum(Budgets, Reports) ->

@@ -69,6 +69,12 @@ method(#'basic.consume'{queue = Name, exclusive = Exclusive, arguments = Args} =
         true -> Consume#'basic.consume'{arguments = quorum_compat_consumers:admit(QName, Exclusive, Args)};
         false -> Consume
     end;
+method(#'queue.delete'{queue = Name, if_unused = IfUnused, if_empty = IfEmpty} = Delete, VHost, User) when IfUnused; IfEmpty ->
+    QName = queue(VHost, Name),
+    case permits(User, QName, [configure]) andalso quorum_compat_queue:lookup(QName) of
+        {ok, _} -> check_deletion(QName, IfEmpty), Delete#'queue.delete'{if_unused = false};
+        _ -> Delete
+    end;
 method(#'basic.qos'{global = true, prefetch_count = Count} = Qos, _, _) ->
     quorum_compat_consumers:set_prefetch(Count),
     Qos;
@@ -77,12 +83,20 @@ method(#'tx.rollback'{} = Rollback, _, _) -> quorum_compat_tx:rollback(), Rollba
 method(#'tx.commit'{} = Commit, _, _) -> quorum_compat_tx:commit(), Commit;
 method(Method, _, _) -> Method.
 
+%% RabbitMQ closes the connection for either condition. A quorum queue cannot check that it is empty and delete itself in
+%% one step, so a message that it confirmed in between would be lost. The name comes last, because AMQP cuts a reply.
+check_deletion(QName, true) ->
+    rabbit_misc:precondition_failed("a quorum queue cannot be deleted with if-empty; stop its publishers, check its message "
+                                    "count and delete it with if_empty=False: ~ts", [rabbit_misc:rs(QName)]);
+check_deletion(QName, false) ->
+    quorum_compat_consumers:is_used(QName) andalso rabbit_misc:precondition_failed("~ts in use", [rabbit_misc:rs(QName)]).
+
 %% Prepares a declaration that the user is permitted to make, and returns it with the arguments to use.
 declare(Declare, QName) ->
     quorum_compat_lease:renew(QName),
     case creates_quorum_queue(Declare, QName) of
         true -> Declare#'queue.declare'{arguments = arguments(QName, Declare#'queue.declare'.arguments)};
-        false -> quorum_compat_stream:declared(Declare, QName), Declare
+        false -> Declare
     end.
 
 %% RabbitMQ strips line breaks from names after the interceptors have run.

@@ -1,7 +1,7 @@
 %% Exclusive consumers and global prefetch, both of which RabbitMQ accepts for a quorum queue and then ignores.
 %% The queues that a channel consumes from are kept in its process dictionary.
 -module(quorum_compat_consumers).
--export([admit/3, set_prefetch/1]).
+-export([admit/3, is_used/1, set_prefetch/1]).
 
 %% A queue stores its consumers' arguments but not their exclusive flag.
 -define(EXCLUSIVE, {<<"x-exclusive-consumer">>, bool, true}).
@@ -19,6 +19,10 @@ admit(QName, Exclusive, Args) ->
             put({?MODULE, QName}, true),
             [?EXCLUSIVE || Exclusive] ++ Args
     end.
+
+is_used(QName) ->
+    Used = fun() -> connected(quorum_compat_queue:insist(QName, fun consumers/1)) =/= [] end,
+    Used() andalso begin timer:sleep(?CLOSING), Used() end.
 
 %% Only an exclusive consumer waits for a leader here. Ordinary ones go on to RabbitMQ's own handling.
 conflicts(Q, true) -> connected(quorum_compat_queue:insist(amqqueue:get_name(Q), fun consumers/1)) =/= [];

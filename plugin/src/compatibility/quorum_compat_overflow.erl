@@ -3,7 +3,7 @@
 %% queue gets an exemption: a copy of the cluster's policy with its own value.
 -module(quorum_compat_overflow).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([prepare/2, prepare_stream/2, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
+-export([prepare/2, prepare_stream/1, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
 
 -record(kind, {type, prefix, default, apply_to}).
 -define(DROP_HEAD, #kind{type = rabbit_quorum_queue, prefix = <<"drop-head:">>, default = <<"quorum-queues">>,
@@ -12,6 +12,8 @@
                       apply_to = <<"streams">>}).
 %% Exemptions of one kind in one virtual host. Every policy change matches all of its queues against all of its policies.
 -define(MAX, 200).
+%% Above the cluster's policies for delivery limits.
+-define(PRIORITY, 1000).
 
 %% Called before a client creates a quorum queue, so that the first message is already handled as asked. Also removes
 %% the exemption of a deleted queue with the same name.
@@ -25,13 +27,10 @@ prepare(#resource{virtual_host = VHost} = QName, Args) ->
     end.
 
 %% As prepare/2, for a stream. Without an exemption a stream only keeps more than it asked for, so it is not refused.
-prepare_stream(#resource{virtual_host = VHost} = QName, Args) ->
-    maybe
-        false ?= rabbit_vhost_limit:is_over_queue_limit(VHost),
-        Q = planned(?STREAM, QName, Args),
-        update(?STREAM, Q, rabbit_policy:list_op(VHost)),
-        quorum_compat_stream:prepare(Q)
-    end.
+prepare_stream(Q) ->
+    VHost = amqqueue:get_vhost(Q),
+    not rabbit_amqqueue:exists(amqqueue:get_name(Q)) andalso rabbit_vhost_limit:is_over_queue_limit(VHost) =:= false
+        andalso update(?STREAM, rabbit_policy:set(Q), rabbit_policy:list_op(VHost)).
 
 planned(#kind{type = Type}, #resource{virtual_host = VHost} = QName, Args) ->
     rabbit_policy:set(amqqueue:new(QName, none, true, false, none, Args, VHost, #{}, Type)).
@@ -92,8 +91,11 @@ found(Kind, QName, Policies) ->
 %% The exemption's definition, in a list of at most one. An administrator's operator policy for the queue takes precedence.
 wanted(#kind{default = Default} = Kind, Q, Policies) ->
     [lists:ukeysort(1, [Own | field(definition, P)])
-     || Own <- own(Kind, Q), P <- lists:sublist(rabbit_policy:match_all(Q, Policies), 1), field(name, P) =:= Default,
+     || Own <- own(Kind, Q), P <- lists:sublist(rabbit_policy:match_all(Q, Policies), 1), is_default(field(name, P), Default),
         is_exception(Own, field(definition, P))].
+
+is_default(<<"delivery-limit:", _/binary>>, _) -> true;
+is_default(Name, Default) -> Name =:= Default.
 
 own(?DROP_HEAD, Q) -> [{<<"overflow">>, <<"drop-head">>} || drops_head(amqqueue:get_arguments(Q))];
 own(?STREAM, Q) -> [{<<"max-length-bytes">>, Bytes} || Bytes <- quorum_compat_stream:own_limit(Q)].
@@ -102,7 +104,7 @@ is_exception({<<"overflow">>, _}, _) -> true;
 is_exception({Key, Bytes}, Definition) -> Bytes < field(Key, Definition).
 
 set(#kind{apply_to = ApplyTo} = Kind, #resource{virtual_host = VHost, name = Name} = QName, Definition) ->
-    case rabbit_policy:set_op(VHost, policy_name(Kind, QName), pattern(Name), Definition, 1, ApplyTo, ?INTERNAL_USER) of
+    case rabbit_policy:set_op(VHost, policy_name(Kind, QName), pattern(Name), Definition, ?PRIORITY, ApplyTo, ?INTERNAL_USER) of
         ok -> ok;
         Error -> rabbit_misc:precondition_failed("cannot apply the limits of ~ts: ~0p", [rabbit_misc:rs(QName), Error])
     end.

@@ -2,30 +2,18 @@
 %%
 %% On a stream a policy overrides that argument, so a lower one needs an exemption (quorum_compat_overflow). And retention
 %% deletes only whole segments, of 500 MB by default. An operator policy cannot set their size, and no policy changes it
-%% once the stream exists.
+%% once the stream exists. So a guard fits it when the stream is created (safeguard_values).
 -module(quorum_compat_stream).
 -include_lib("rabbit_common/include/rabbit.hrl").
--include_lib("rabbit_common/include/rabbit_framing.hrl").
--export([declared/2, own_limit/1, prepare/1, adopt/2, fit_segments/1, remove_temporary/1, segment/2]).
+-export([own_limit/1, fitted/2, adopt/2, fit_segments/1, remove_temporary/1, segment/2]).
 -calls([{osiris_log, directory, 1}]).
 
 -define(LIMIT, <<"max-length-bytes">>).
--define(SEGMENT, <<"stream-max-segment-size-bytes">>).
 -define(TEMPORARY, "stream-segment:").
 %% Bytes: RabbitMQ's default, and the least that is chosen here. Each segment is two files on EFS.
 -define(DEFAULT_SEGMENT, 500_000_000).
 -define(MIN_SEGMENT, 100_000).
-%% Temporary policies in one virtual host. Further streams get their size from the sweep.
--define(MAX_TEMPORARY, 50).
 -define(TIMEOUT, 5000).
-
-%% For each queue.declare of an authorized AMQP 0-9-1 client, before RabbitMQ handles it.
-declared(#'queue.declare'{passive = false, durable = true, exclusive = false, auto_delete = false, arguments = Args},
-         #resource{virtual_host = VHost, name = <<_, _/binary>>} = QName) ->
-    Complete = rabbit_amqqueue:augment_declare_args(VHost, true, false, false, Args),
-    rabbit_misc:table_lookup(Complete, <<"x-queue-type">>) =:= {longstr, <<"stream">>} andalso
-        not rabbit_amqqueue:exists(QName) andalso quorum_compat_overflow:prepare_stream(QName, Args);
-declared(_, _) -> false.
 
 %% The stream's own limit, in a list of at most one. As in stock RabbitMQ, a regular policy replaces the argument.
 own_limit(Q) ->
@@ -36,20 +24,15 @@ own_limit(Q) ->
 segment(Asked, Limit) when Asked =< Limit div 2 -> Asked;
 segment(Asked, Limit) -> min(Asked, max(Limit div 4, ?MIN_SEGMENT)).
 
-%% RabbitMQ reads the segment size when it creates a stream. A temporary copy of the stream's regular policy sets it.
-prepare(Q0) ->
-    #resource{virtual_host = VHost, name = Name} = amqqueue:get_name(Q0),
-    Temporary = <<?TEMPORARY, Name/binary>>,
-    rabbit_policy:lookup(VHost, Temporary) =:= not_found orelse rabbit_policy:delete(VHost, Temporary, ?INTERNAL_USER),
-    Q = rabbit_policy:set(Q0),
-    Policy = case amqqueue:get_policy(Q) of undefined -> []; Found -> Found end,
-    [rabbit_policy:set(VHost, Temporary, quorum_compat_overflow:pattern(Name),
-                       lists:keystore(?SEGMENT, 1, proplists:get_value(definition, Policy, []), {?SEGMENT, Size}),
-                       proplists:get_value(priority, Policy, 0) + 1, <<"streams">>, ?INTERNAL_USER)
-     || {Asked, Limit} <- sizes(Q), Size <- [segment(Asked, Limit)], Size =/= Asked,
-        length(temporary(rabbit_policy:list(VHost))) < ?MAX_TEMPORARY].
+%% As segment/2, for values that may be undefined.
+fitted(Asked, Limit) ->
+    case is_integer(Limit) andalso delayed_exchange_parts:runs(?MODULE) of
+        true when is_integer(Asked) -> segment(Asked, Limit);
+        true when Asked =:= undefined -> segment(?DEFAULT_SEGMENT, Limit);
+        _ -> Asked
+    end.
 
-%% Deletes the temporary policies in Seen, and returns the others: their stream may be just about to be created.
+%% Release 0.4 set the size through temporary policies. Deletes those in Seen, and returns the others.
 remove_temporary(Seen) ->
     Found = temporary(rabbit_policy:list()),
     [rabbit_policy:delete(VHost, Name, ?INTERNAL_USER) || {VHost, Name} = Key <- Found, lists:member(Key, Seen)],
@@ -80,8 +63,8 @@ fits(Q) ->
     Bytes = lists:sum(Ask(lists, map, [fun filelib:file_size/1, Segments])),
     Segments =/= [] andalso lists:all(fun(Limit) -> Bytes =< Limit end, own_limit(Q) ++ [L || {_, L} <- sizes(Q)]).
 
-%% Resizes the segments of a stream that was not declared over AMQP 0-9-1, or whose limit has changed a lot. Members read
-%% the size when they start, so this restarts the stream, as a leader change does.
+%% Resizes the segments of a stream whose limit has changed a lot. Members read the size when they start. Some libraries'
+%% consumers do not survive that, so a stream that has any gets the size with its next leader change.
 fit_segments(Q) ->
     Current = maps:get(max_segment_size_bytes, amqqueue:get_type_state(Q), ?DEFAULT_SEGMENT),
     [resize(Q, Size) || {Asked, Limit} <- sizes(Q), Size <- [segment(Asked, Limit)],
@@ -90,9 +73,17 @@ fit_segments(Q) ->
 
 %% rabbit_stream_coordinator:update_config/2 leaves this key out. The restart copies it to the stream's record.
 resize(Q, Size) ->
-    logger:notice("Restarting ~ts with segments of ~b bytes", [rabbit_misc:rs(amqqueue:get_name(Q)), Size]),
     {ok, ok, _} = rabbit_stream_coordinator:process_command({update_config, id(Q), #{max_segment_size_bytes => Size}}),
-    {ok, _} = rabbit_stream_coordinator:restart_stream(Q, #{preferred_leader_node => amqqueue:qnode(Q)}).
+    maybe
+        false ?= may_have_consumers(amqqueue:get_name(Q)),
+        logger:notice("Restarting ~ts with segments of ~b bytes", [rabbit_misc:rs(amqqueue:get_name(Q)), Size]),
+        {ok, _} = rabbit_stream_coordinator:restart_stream(Q, #{preferred_leader_node => amqqueue:qnode(Q)})
+    end.
+
+%% Every protocol lists a consumer on the client's node.
+may_have_consumers(QName) ->
+    Match = [{'$1', [{'=:=', {element, 1, {element, 1, '$1'}}, {const, QName}}], [true]}],
+    lists:usort(erpc:multicall([node() | nodes()], ets, select_count, [consumer_created, Match], ?TIMEOUT)) =/= [{ok, 0}].
 
 %% The segment size and the limit that RabbitMQ would use, unless there is no limit.
 sizes(Q) ->

@@ -16,6 +16,8 @@
 -define(LONG_MAX, (1 bsl 63 - 1)).
 
 %% The queue keeps its arguments and policies as they were given, so a redeclaration still matches.
+args_policy_lookup(Lookup, <<"stream-max-segment-size-bytes">> = Name, Resolve, Q) ->
+    quorum_compat_stream:fitted(setting(Name, Lookup(Name, Resolve, Q)), Lookup(<<"max-length-bytes">>, Resolve, Q));
 args_policy_lookup(Lookup, Name, Resolve, Q) -> setting(Name, Lookup(Name, Resolve, Q)).
 
 setting(<<"stream-max-segment-size-bytes">>, Size) when is_integer(Size) -> max(Size, ?SMALLEST_SEGMENT);
@@ -29,7 +31,7 @@ consume(Consume, Q, #{args := Args} = Spec, State) ->
     case rabbit_misc:table_lookup(Args, <<"x-stream-offset">>) of
         {Type, _} when Type =:= float; Type =:= double; Type =:= decimal ->
             {error, precondition_failed, "x-stream-offset must be an integer, a timestamp or a string, not a ~ts", [Type]};
-        _ -> Consume(Q, Spec#{args := lists:map(fun argument/1, safeguard_stomp:consumer_arguments(Q, Args))}, State)
+        _ -> Consume(Q, Spec#{args := lists:map(fun argument/1, safeguard_declarations:consumer_arguments(Q, Args))}, State)
     end;
 consume(Consume, Q, Spec, State) -> Consume(Q, Spec, State).
 

@@ -14,7 +14,16 @@ from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.declarations import VirtualHost
 from rabbitmq_ec2.cluster.errors import Rejected
 from rabbitmq_ec2.cluster.journal import log
-from rabbitmq_ec2.cluster.limits import CLASSIC_QUEUES, LIMIT_TAGS, Policies, Policy, operator_policies, shields
+from rabbitmq_ec2.cluster.limits import (
+    CLASSIC_QUEUES,
+    DELIVERY_LIMIT,
+    LIMIT_TAGS,
+    Policies,
+    Policy,
+    delivery_limit_policies,
+    operator_policies,
+    shields,
+)
 from rabbitmq_ec2.node.reconcile.dead_letters import DeadLetters
 from rabbitmq_ec2.node.reconcile.policies import list_policies, missing_policies, set_policy
 from rabbitmq_ec2.node.reconcile.run import Run
@@ -46,9 +55,14 @@ class ReconcileLimits:
             if vhost not in no_limits:
                 with run.attempt(vhost=vhost, is_cap=True):
                     caps = operator_policies(run.declared.caps(vhost))
+                    caps |= delivery_limit_policies(
+                        run.declared.caps(vhost), declared.delivery_limits if declared else {}
+                    )
                     if not declared and Key("vhosts", vhost) in run.ledger.owned:
                         _keep_higher_caps(vhost, caps, limits)
                     _apply_limits(broker, vhost, caps, limits)
+                    if declared:
+                        _remove_delivery_limits(broker, vhost, caps, limits)
             if declared:
                 with run.attempt(vhost=vhost):
                     _apply_tags(broker, vhost, declared, tags[vhost])
@@ -92,6 +106,13 @@ def _apply_limits(broker: Broker, vhost: str, wanted: Mapping[str, Policy], foun
         if name == CLASSIC_QUEUES:
             _require_room(broker, vhost, policy["definition"])
         set_policy(broker, "operator-policies", vhost, name, policy)
+
+
+def _remove_delivery_limits(broker: Broker, vhost: str, wanted: Mapping[str, Policy], found: Policies) -> None:
+    for owner, name in found:
+        if owner == vhost and name.startswith(DELIVERY_LIMIT) and name not in wanted:
+            broker.change("DELETE", f"operator-policies/{quoted(vhost)}/{quoted(name)}", None)
+            log.info("virtual host %s: removed operator policy %s", vhost, name)
 
 
 def _apply_tags(broker: Broker, vhost: str, declared: VirtualHost, tags: list[str]) -> None:

@@ -131,7 +131,9 @@ class Draft:
         for name, vhost in declarations(as_environment(self.sections)).virtual_hosts.items():
             own = limits.policies(keep=vhost.dead_lettering) | limits.shields()
             regular += cluster_policies(name, {**vhost.policies, **own})
-            operator += cluster_policies(name, limits.operator_policies(vhost.caps))
+            operator += cluster_policies(
+                name, limits.operator_policies(vhost.caps) | limits.delivery_limit_policies(vhost.caps, {})
+            )
         converted = [] if self._is_ours else filter(is_copied, self._definitions["queues"])
         kinds = {(one["vhost"], one["name"]): QUORUM for one in converted if kind_of(one) == CLASSIC}
         self.notes[CLUSTER_DEFAULTS] = ["policies are compared under the default `queues` settings"]

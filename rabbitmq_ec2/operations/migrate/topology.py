@@ -104,7 +104,10 @@ def compare(sides: Sides) -> Difference:
     notes += [
         f"Left out: operator policy {policy['name']} in {policy['vhost']}"
         for policy in operator_policies_of(source)
-        if not (own and (policy["name"] in _OUR_CAPS or policy["name"].startswith(limits.OF_PLUGIN)))
+        if not (
+            own
+            and (policy["name"] in _OUR_CAPS or policy["name"].startswith((*limits.OF_PLUGIN, limits.DELIVERY_LIMIT)))
+        )
     ]
     typed = [item for item in wanted if item.kind == "binding" and item.body["arguments"]]
     other_types = retyped(sides.source.broker, sides.target.broker) if there.keys() & typed else set()

@@ -1,10 +1,11 @@
 """Queues that misbehave without any client getting an error. These are application problems, not cluster health."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
 
 DEAD_LETTERS_IN_FLIGHT = 32
@@ -20,7 +21,7 @@ STALL_SECONDS = 120
 """Without an acknowledgment: four of the brokers' statistics intervals."""
 
 _COLUMNS = (
-    "vhost,name,type,arguments,policy,effective_policy_definition,"
+    "vhost,name,type,durable,exclusive,auto_delete,arguments,policy,effective_policy_definition,"
     "messages_dlx,message_bytes_dlx,messages_ready,messages_unacknowledged,message_stats"
 )
 
@@ -30,6 +31,7 @@ def queue_warnings(broker: Broker) -> list[str]:
     try:
         queues = broker.get(f"queues/detailed?columns={_COLUMNS}&msg_rates_age={STALL_SECONDS}&msg_rates_incr=5", list)
         policies = {(item["vhost"], item["name"]): item["definition"] for item in broker.get("policies", list)}
+        returned = [queue for node in broker.plugin_status() for queue in node.get("near_delivery_limit", ())]
     except Unreachable as error:
         return [f"queue statistics are unavailable: {error}"]
     return [
@@ -37,7 +39,23 @@ def queue_warnings(broker: Broker) -> list[str]:
         for queue in queues
         if not queue["name"].startswith(DELAYED)
         for problem in (*_stuck(queue), *_overridden(queue, policies.get((queue["vhost"], queue.get("policy")), {})))
-    ]
+    ] + [*_near_delivery_limit(returned), *_unreplicated(queues)]
+
+
+def _near_delivery_limit(returned: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    highest = {(one["vhost"], one["name"]): one for one in sorted(returned, key=lambda one: one["count"])}
+    for (vhost, name), one in sorted(highest.items()):
+        yield (
+            f"queue {name} in {vhost}: a message had failed {one['count']} deliveries within the last day, and is "
+            f"dead-lettered above {one['limit']}. If consumers hold messages across restarts, set delivery_limits"
+        )
+
+
+def _unreplicated(queues: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    """Some libraries ask for the classic type by themselves."""
+    lasting = (one for one in queues if one.get("durable") and not one.get("exclusive") and not one.get("auto_delete"))
+    if names := sorted(f"{one['name']} in {one['vhost']}" for one in lasting if one["type"] == "classic"):
+        yield f"durable classic queues are not replicated, and lose messages in a power cut: {named(names)}"
 
 
 def loop_rate(queue: Mapping[str, Any]) -> float:

@@ -1,5 +1,6 @@
 """What each virtual host uses of the cluster, against its limits."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -7,13 +8,16 @@ from rich.table import Column, Table
 
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.errors import Unreachable
-from rabbitmq_ec2.cluster.limits import BUDGET_TAG
+from rabbitmq_ec2.cluster.limits import BUDGET_TAG, FREE_QUEUES
 from rabbitmq_ec2.terminal import Text, plain_table
 
 
 @dataclass
 class TeamUse:
-    """A limit is None where there is none. `queues` and `max_queues` include the three dead-letter queues."""
+    """A limit is None where there is none. `queues` and `max_queues` include the three dead-letter queues.
+
+    Like the limit, `queues` leaves out FREE_QUEUES exclusive ones for each connection.
+    """
 
     vhost: str
     owner: str
@@ -34,7 +38,7 @@ def team_status(broker: Broker) -> tuple[list[TeamUse], list[str]]:
     try:
         vhosts = broker.get("vhosts?disable_stats=true&columns=name,description,tags", list)
         limits = {item["vhost"]: dict(item["value"]) for item in broker.get("vhost-limits", list)}
-        queues = broker.get("queues?columns=vhost,type,messages,message_bytes,memory", list)
+        queues = broker.get("queues?columns=vhost,type,exclusive,messages,message_bytes,memory", list)
         connections = broker.get("connections?columns=vhost", list)
     except Unreachable as error:
         return [], [f"use by team is unavailable: {error}"]
@@ -53,6 +57,9 @@ def team_status(broker: Broker) -> tuple[list[TeamUse], list[str]]:
     for connection in connections:
         if team := teams.get(connection.get("vhost")):
             team.connections += 1
+    exclusive = Counter(queue.get("vhost") for queue in queues if queue.get("exclusive"))
+    for team in teams.values():
+        team.queues -= min(exclusive[team.vhost], FREE_QUEUES * team.connections)
     found = sorted(teams.values(), key=lambda team: (-team.memory, team.vhost))
     return found, [f"virtual host {team.vhost}: {what}" for team in found for what in _refusals(team)]
 

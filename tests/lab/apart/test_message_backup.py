@@ -234,22 +234,49 @@ def test_a_queue_over_the_limit_of_its_virtual_host_is_reported(team):
 # ---- What a backup reports ----
 
 
-def test_what_a_stream_cannot_give_is_counted_and_the_rest_is_saved(team):
+STREAM_ENTRIES = """
+    {ok, Start} = osiris:init_reader(amqqueue:get_pid(Q), first, {test, []}),
+    Entries = fun Next(It) -> case osiris_log:iterator_next(It) of end_of_chunk -> []; {E, R} -> [E | Next(R)] end end,
+    Chunks = fun Next(Log) ->
+        case osiris_log:chunk_iterator(Log) of {ok, _, It, Rest} -> Entries(It) ++ Next(Rest); _ -> [] end end,
+    lists:flatten(io_lib:format("~w", [Chunks(Start)])).
+"""
+
+
+@pytest.mark.parametrize("running", [True, False])
+def test_a_stream_is_restored_byte_for_byte_with_plain_bytes_and_compressed_batches(team, running):
+    def entries():
+        return team.brokers.evaluate(f"{team.lookup('events')}, {STREAM_ENTRIES}")
+
     with team.channel() as channel:
-        for name, kind in (("events", "stream"), ("orders", "quorum")):
-            channel.queue_declare(name, durable=True, arguments={"x-queue-type": kind})
-            publish(channel, name, [b"before"])
+        channel.queue_declare("events", durable=True, arguments={"x-queue-type": "stream"})
+        publish(channel, "events", [b"before"], **{"x-stream-filter-value": "eu"})
         team.brokers.evaluate(f"""{team.lookup("events")},
-            Two = binary:copy(<<6:32, 0, 16#53, 16#75, 16#a0, 1, "x">>, 2),
+            One = <<0, 16#53, 16#75, 16#a0, 1, "x">>, Two = binary:copy(<<6:32, One/binary>>, 2),
             [osiris:write(amqqueue:get_pid(Q), Entry)
-             || Entry <- [{{batch, 2, 1, 20, zlib:gzip(Two)}}, {{batch, 2, 0, 20, Two}}, <<"not AMQP">>]].""")
+             || Entry <- [{{batch, 2, 1, 20, zlib:gzip(Two)}}, One, <<"raw">>, <<>>, {{batch, 3, 0, 20, Two}}]].""")
         publish(channel, "events", [b"after"])
+        backup, before = team.back_up(), entries()
+        channel.queue_delete("events")
+        channel.queue_declare("events", durable=True, arguments={"x-queue-type": "stream"})
 
-    backup = team.back_up()
+    assert (backup.manifest.counts, team.state.problem) == ({(team.vhost, "events"): 7}, "")
+    assert [outcome.added for outcome in team.restore(Job(backup, (team.vhost, "events")), running=running)] == [7]
+    assert "batch,2,1,20" in before
+    assert entries() == before
 
-    assert backup.manifest.counts == {(team.vhost, "events"): 4, (team.vhost, "orders"): 1}
-    assert team.state.problem.startswith(f"not saved: 3 messages of queue events in virtual host {team.vhost}")
-    assert [outcome.added for outcome in team.restore(Job(backup, (team.vhost, "events")))] == [4]
+
+def test_a_streams_plain_bytes_become_bodies_in_a_queue_of_another_type(team):
+    with team.channel() as channel:
+        channel.queue_declare("events", durable=True, arguments={"x-queue-type": "stream"})
+        batch = '{batch, 2, 0, 11, <<1:32, "a", 2:32, "bc">>}'
+        team.brokers.evaluate(f"{team.lookup('events')}, osiris:write(amqqueue:get_pid(Q), {batch}).")
+        publish(channel, "events", [b"after"])
+        backup = team.back_up()
+        channel.queue_delete("events")
+        channel.queue_declare("events", durable=True)
+        team.restore(Job(backup, (team.vhost, "events")))
+        assert drain(channel, "events") == [b"a", b"bc", b"after"]
 
 
 def test_a_queue_that_does_not_run_is_reported_and_the_rest_is_saved(team):

@@ -15,7 +15,7 @@ from rabbitmq_ec2.node.tasks.suspend_clients import CLOSE, OPEN
 from rabbitmq_ec2.operations.verify.sandbox import CheckError
 from tests.lab.apart import brokers as plain
 from tests.lab.apart.test_queue_semantics import declare, depth, eventually
-from tests.lab.apart.test_team_limits import MIB, STREAM, closing_reason, deploy, enforce, fill, ignore, kept
+from tests.lab.apart.test_team_limits import MIB, STREAM, closing_reason, deploy, enforce, fill, ignore, kept, sweep
 from tests.lab.apart.wire_clients import CLOSED, SILENT, Mqtt, Stomp, Stream, string
 from tests.lab.deployed import PROJECT
 
@@ -143,10 +143,11 @@ def test_mqtt_client_ids_topics_and_retained_messages_belong_to_one_team(broker,
 
 
 def test_retained_mqtt_messages_are_limited_in_size_and_number(broker):
-    name = team(broker, "retaining")
+    name = team(broker, "retaining", max_retained_messages=2000, max_retained_bytes=MIB)
     with mqtt(name) as client:
-        assert client.publish("large", b"x" * 4097) == 0
-        assert client.publish("large", b"x" * 4097, retain=True) == CLOSED
+        for topic in ("first", "second", "second"):
+            assert client.publish(topic, LARGE.encode(), retain=True) == 0
+        assert client.publish("third", LARGE.encode(), retain=True) == CLOSED
     with mqtt(name) as client:
         for number in range(1950):
             client.send(0x31, string(f"topic/{number}") + b"x")
@@ -163,19 +164,15 @@ def test_retained_mqtt_messages_are_limited_in_size_and_number(broker):
     eventually(lambda: retain(next(topics)))
 
 
-@pytest.mark.parametrize(("clean", "qos", "kind"), [(True, 0, "rabbit_mqtt_qos0_queue"), (False, 1, "quorum")])
+@pytest.mark.parametrize(
+    ("clean", "qos", "kind"), [(True, 0, "rabbit_mqtt_qos0_queue"), (True, 1, "classic"), (False, 1, "quorum")]
+)
 def test_only_a_persistent_mqtt_session_is_replicated(broker, shop, clean, qos, kind):
     with mqtt(shop, kind, clean=clean) as subscriber, mqtt(shop) as publisher:
         assert subscriber.subscribe(kind, qos) == qos
         assert publisher.publish(kind, b"body") == 0
         assert subscriber.answer()[1].endswith(b"body")
         assert broker.api("GET", f"queues/shop/mqtt-subscription-{kind}qos{qos}")["type"] == kind
-
-
-def test_a_clean_mqtt_session_cannot_subscribe_with_qos_1(shop):
-    """RabbitMQ asks for an exclusive queue of the node's default type. Once it no longer does, correct the manual."""
-    with mqtt(shop) as client:
-        assert client.subscribe("topic", 1) == FAILURE
 
 
 def test_a_stomp_topic_subscription_works_although_the_default_type_is_quorum(shop):
@@ -250,11 +247,22 @@ def test_a_full_queue_closes_a_stomp_connection_without_a_receipt(broker, capped
 def test_a_stream_keeps_no_more_than_the_cap_whatever_it_asks_for(broker, capped):
     with stream(capped) as client:
         assert client.create("events", {"max-length-bytes": str(100 * MIB)}) == 1
-    eventually(lambda: broker.evaluate(SEGMENT_SIZE) == str(MIB // 4), 90)
+    assert broker.evaluate(SEGMENT_SIZE) == str(MIB // 4)
     with stream(capped) as client, broker.channel(vhost=capped, user=capped) as channel:
         assert client.declare_publisher("events") == 1
         assert all(client.publish(b"x" * 100_000) for _ in range(50))
         eventually(lambda: MIB / 2 <= kept(channel, "events") <= 1.5 * MIB + 100_000)
+
+
+def test_a_lower_cap_restarts_no_stream_that_has_a_consumer(broker):
+    name, size = team(broker, "consumed"), SEGMENT_SIZE.replace("capped", "consumed")
+    with stream(name) as client:
+        assert (client.create("events"), client.subscribe("events")) == (1, 1)
+        before = broker.evaluate(size)
+        team(broker, name, queues={"max_length_bytes": MIB})
+        sweep(broker)
+        assert (client.answer(2), broker.evaluate(size)) == (SILENT, before)
+    eventually(lambda: broker.evaluate(size) == str(MIB // 4))
 
 
 def test_streams_have_a_lower_cap_than_queues(broker):
@@ -271,11 +279,21 @@ def test_the_queue_limit_holds(broker):
     name = team(broker, "few", max_queues=1)
     with stream(name) as client:
         assert [client.create(one) for one in ("first", "second")] == [1, PRECONDITION_FAILED]
-    for qos in (0, 1):
-        with mqtt(name, version=5) as client:
-            assert client.subscribe("topic", qos) == QUOTA_EXCEEDED
+    with mqtt(name, "persistent", version=5, clean=False) as client:
+        assert client.subscribe("topic", 1) == QUOTA_EXCEEDED
     with stomp(name) as client:
         assert "queue limit" in client.publish("/queue/second")
+
+
+def test_two_exclusive_queues_of_each_connection_do_not_count_toward_the_queue_limit(broker):
+    name = team(broker, "devices", max_queues=1)
+    with mqtt(name) as first, mqtt(name) as second, broker.channel(vhost=name, user=name) as channel:
+        assert [client.subscribe(f"topic{qos}", qos) for client in (first, second) for qos in (0, 1)] == [0, 1, 0, 1]
+        declare(channel, "work")
+        for _ in range(2):
+            channel.queue_declare("", exclusive=True)
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="queue limit"):
+            channel.queue_declare("", exclusive=True)
 
 
 @pytest.mark.parametrize("connect", [mqtt, stomp, stream])
@@ -368,6 +386,9 @@ def test_a_team_over_its_budget_is_refused_but_its_streams_are_not(broker):
         with stream(name) as client:
             assert (client.create("events"), client.declare_publisher("events"), client.publish(b"x")) == (1, 1, True)
         assert depth(channel, "backlog") == 11
+        with mqtt(name, will="backlog"):
+            pass
+        eventually(lambda: depth(channel, "backlog") == 12, 10)
 
 
 def test_a_node_that_is_cut_off_closes_every_protocol_and_opens_it_again(broker):

@@ -8,7 +8,7 @@ from functools import partial
 
 import pika
 import pytest
-from pika.exceptions import ChannelClosedByBroker, ConnectionClosedByBroker, NackError
+from pika.exceptions import ChannelClosedByBroker, NackError
 
 from rabbitmq_ec2.cluster import loopback
 from rabbitmq_ec2.cluster.broker import Broker
@@ -269,23 +269,55 @@ def test_every_deprecated_feature_is_configured(broker):
     assert [item["name"] for item in features if f"permit.{item['name']} =" not in configuration] == []
 
 
-def test_max_priority_is_refused_until_the_queue_exists(channel, name):
-    with pytest.raises(ChannelClosedByBroker, match="x-max-priority"):
-        declare(channel.connection.channel(), name, {"x-max-priority": 10})
-    declare(channel, name)
-    declare(channel, name, {"x-max-priority": 10})
-    for priority in (1, None, 9, 5):
-        send(channel, name, priority=priority)
-    assert [channel.basic_get(name, auto_ack=True)[1].priority for _ in range(4)] == [9, 5, None, 1]
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_max_priority_orders_a_quorum_queue_as_it_does_a_classic_one(broker, channel, name, kind):
+    declare(channel, name, {"x-max-priority": 5, "x-queue-type": kind})
+    declare(channel, f"{name}-plain")
+    for queue in (name, f"{name}-plain"):
+        channel.queue_bind(queue, "amq.direct", name)
+    for priority in (None, 1, 0, 5, 9, 2):
+        assert send(channel, name, exchange="amq.direct", priority=priority) == 1
+
+    def order(queue):
+        return [channel.basic_get(queue, auto_ack=True)[1].priority for _ in range(6)]
+
+    assert order(name) == [5, 9, 2, 1, None, 0]
+    assert order(f"{name}-plain") == [9, 5, None, 2, 1, 0]
 
 
-@pytest.mark.parametrize("condition", ["if_empty", "if_unused"])
-def test_a_conditional_delete_needs_a_classic_queue(channel, name, condition):
-    declare(channel, name, {"x-queue-type": "classic"})
-    channel.queue_delete(name, **{condition: True})
+def test_a_queue_that_was_created_without_max_priority_accepts_a_declaration_with_it(channel, name):
     declare(channel, name)
-    with pytest.raises(ConnectionClosedByBroker, match="not supported by quorum queues"):
-        channel.queue_delete(name, **{condition: True})
+    assert declare(channel, name, {"x-max-priority": 10}).queue == name
+
+
+def test_a_conditional_delete_closes_at_most_the_channel(broker, channel, name):
+    declare(channel, name)
+    with pytest.raises(ChannelClosedByBroker, match="if_empty=False"):
+        channel.connection.channel().queue_delete(name, if_empty=True)
+    tag = channel.basic_consume(name, lambda *_: None)
+    with pytest.raises(ChannelClosedByBroker, match="in use"):
+        channel.connection.channel().queue_delete(name, if_unused=True)
+    channel.basic_cancel(tag)
+    channel.queue_delete(name, if_unused=True)
+    assert not management(broker).has(f"queues/%2F/{name}")
+
+
+def test_status_warns_before_the_delivery_limit_is_reached(broker, channel, name):
+    declare(channel, name)
+    send(channel, name)
+    warned = []
+    for _ in range(3):
+        with broker.channel() as worker:
+            assert next(worker.consume(name, inactivity_timeout=20))[0]
+        warned.append("failed 2 deliveries" in warnings_for(broker, name))
+    assert warned == [False, False, True]
+
+
+def test_status_names_a_durable_classic_queue(broker, channel):
+    declare(channel, "-durable", {"x-queue-type": "classic"})
+    channel.queue_declare("-exclusive", durable=True, exclusive=True)
+    [warning] = [line for line in queue_warnings(management(broker)) if "not replicated" in line]
+    assert ("-durable in /" in warning, "-exclusive" in warning) == (True, False)
 
 
 # -- Warnings and their remedies --

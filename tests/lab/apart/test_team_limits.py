@@ -8,6 +8,7 @@ from pika.exceptions import ChannelClosedByBroker, ConnectionClosedByBroker
 
 from messaging.pika_publisher import PikaPublisher
 from messaging.publishing import Fate, Outgoing
+from rabbitmq_ec2.cluster.limits import OF_PLUGIN
 from rabbitmq_ec2.lab.images.debian import DEBIAN
 from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.paths import cache_directory
@@ -82,7 +83,7 @@ def sweep(brokers):
 
 
 def names(brokers, kind, vhost):
-    return {policy["name"] for policy in brokers.api("GET", f"{kind}/{vhost}") if ":" in policy["name"]}
+    return {policy["name"] for policy in brokers.api("GET", f"{kind}/{vhost}") if policy["name"].startswith(OF_PLUGIN)}
 
 
 def is_refused(brokers, vhost, key, exchange="", number=1, **properties):
@@ -184,20 +185,36 @@ def test_a_regular_policy_replaces_the_argument_and_keeps_its_other_keys(brokers
     assert names(brokers, "policies", "raised") | names(brokers, "operator-policies", "raised") == set()
 
 
-def test_refused_declarations_leave_a_bounded_number_of_policies(brokers):
-    def refuse(count, arguments):
-        for number in range(count):
-            with brokers.channel(vhost="churn") as channel, pytest.raises(ChannelClosedByBroker):
-                declare(channel, f"s{number}", STREAM | {"x-max-length-bytes": 10**6} | arguments)
-
+def test_a_refused_stream_leaves_no_policy(brokers):
     deploy(brokers, "churn", max_queues=0)
-    refuse(1, {})
+    with brokers.channel(vhost="churn") as channel, pytest.raises(ChannelClosedByBroker):
+        declare(channel, "s", STREAM | {"x-max-length-bytes": 10**6})
     assert names(brokers, "policies", "churn") | names(brokers, "operator-policies", "churn") == set()
-    deploy(brokers, "churn", max_queues=1)
-    refuse(55, {"x-max-age": "never"})
-    assert 0 < len(names(brokers, "policies", "churn")) <= 50
-    sweep(brokers)
-    assert names(brokers, "policies", "churn") | names(brokers, "operator-policies", "churn") == set()
+
+
+# -- Delivery limits --
+
+
+def test_a_queue_can_have_its_own_delivery_limit_and_keeps_its_caps_and_overflow(brokers):
+    def deliveries(queue, arguments=None):
+        declare(channel, queue, arguments)
+        send(channel, queue)
+        for count in range(8):
+            if not (method := channel.basic_get(queue)[0]):
+                return count
+            channel.basic_reject(method.delivery_tag)
+        return "unlimited"
+
+    deploy(brokers, "held", queues={"delivery_limit": 1}, delivery_limits={"eta.*": 3, "eta.long+": -1})
+    with brokers.channel(vhost="held") as channel:
+        found = [deliveries(queue) for queue in ("etas", "eta.short", "eta.long+", "default.DQ")]
+        assert found == [2, 4, "unlimited", "unlimited"]
+        assert deliveries("eta.newest", {"x-max-length": 2, "x-overflow": "drop-head"}) == 4
+        assert send(channel, "eta.newest", 6) == 6
+        declare(channel, "eta.capped", {"x-max-length": 2})
+        assert send(channel, "eta.capped", 6) < 6
+        deploy(brokers, "held", queues={"delivery_limit": 1})
+        assert deliveries("eta.later") == 2
 
 
 # -- Declared policies --

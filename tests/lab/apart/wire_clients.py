@@ -62,13 +62,13 @@ class Client:
 class Mqtt(Client):
     """Answers are a packet's type and the rest of it."""
 
-    def connect(self, login, client_id="", *, version=4, clean=True):
+    def connect(self, login, client_id="", *, version=4, clean=True, will=""):
         """The CONNACK's code."""
         self.properties = b"\0" if version == 5 else b""
         session = b"\5\x11\0\0\1\0" if version == 5 and not clean else self.properties
-        head = string("MQTT") + bytes([version, (0xC0 if login else 0) | 2 * clean, 0, 0]) + session
+        head = string("MQTT") + bytes([version, (0xC0 if login else 0) | 4 * bool(will) | 2 * clean, 0, 0]) + session
         credentials = string(login) + string(login.rpartition(":")[2]) if login else b""
-        self.send(0x10, head + string(client_id) + credentials)
+        self.send(0x10, head + string(client_id) + (string(will) + string("gone") if will else b"") + credentials)
         return self.answer()[1][1]
 
     def subscribe(self, topic, qos=1):
