@@ -11,6 +11,7 @@ ROUTINE = {
     r"function.clause.*rabbit_mgmt_wm_(nodes.all_nodes_raw|node.find_type)": "/api/nodes fails while a node starts",
     r"rabbit_reader.*exit: channel_termination_timeout": "a closing connection gives up on a channel that is waiting",
     r"inet.tcp_close.*osiris_replica.terminate": "a stream replica that is stopping closes its TLS socket as a TCP one",
+    r"ra_server_sup\}.*start_error reason: \{already_started": "a declaration finds a member of an interrupted one",
 }
 """What stock RabbitMQ logs when a node or replica starts, stops or is lost, and why it does no harm."""
 
