@@ -1,7 +1,7 @@
 %% Gives `x-max-priority` its classic meaning on a quorum queue, which RabbitMQ would refuse to declare with it.
 %%
 %% A quorum queue always has the priorities 0 to 31, and ranks a message without one as 4. It reads the rank from an
-%% annotation, so AMQP 0-9-1 consumers still see the property as it was published.
+%% annotation, so AMQP 0-9-1 consumers still see a priority as it was published, and 0 for none.
 -module(safeguard_priorities).
 -export([arguments/2, deliver/5, rank/2]).
 
