@@ -85,7 +85,10 @@ def many_devices():
     devices = [subscribed(connect(), f"device/{number}") for number in range(210)]
     with pika.BlockingConnection(pika.URLParameters(URL)) as connection:
         connection.channel().queue_declare("beside-devices", durable=True)
-    return sum(device.disconnect() == 0 for device in devices)
+    connected = sum(device.is_connected() for device in devices)
+    for device in devices:
+        device.disconnect()
+    return connected
 
 
 @scenario

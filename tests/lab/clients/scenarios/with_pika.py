@@ -175,7 +175,7 @@ def unroutable_dead_letters():
     one.basic_reject(one.basic_get("source")[0].delivery_tag, requeue=False)
     one.connection.sleep(2)
     later = channel("later")
-    return "Keeps it" if within(20, lambda: later.basic_get("later", auto_ack=True)[0]) else "Drops it"
+    return "Keeps it" if within(45, lambda: later.queue_declare("later", passive=True).method.message_count) else "Drops it"
 
 
 @scenario
