@@ -204,6 +204,10 @@ class Broker:
         body = {"strategy": "all", "vhost_pattern": ".*", "queue_pattern": ".*"}
         self.change("POST", f"queues/quorum/replicas/on/{quote(node)}/grow", body, timeout=60)
 
+    def rebalance(self) -> None:
+        """Start spreading queue leaders over the nodes, in the background. Needs an administrator."""
+        self.change("POST", "rebalance/queues", None)
+
     def declare_fanout(self, vhost: str, name: str, arguments: Mapping[str, str]) -> None:
         """Declare a durable fanout exchange. Raises Unreachable if there is another kind of this name."""
         body = {"type": "fanout", "durable": True, "auto_delete": False, "internal": False, "arguments": arguments}

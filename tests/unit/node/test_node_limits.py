@@ -4,13 +4,16 @@ from typing import Any
 
 import pytest
 
+from rabbitmq_ec2.cluster.broker import quoted
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.limits import hides_dead_lettering, operator_policies, policies, shields
 from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.node.tasks.apply_declarations import DRIFT_SECONDS, ApplyDeclarations
 from tests.unit.node.world import NODE, PEERS, QUEUES, World
 
-LIMITS = {"quorum-queues", "classic-queues", "streams", "holding-queues", "delayed-messages", "dead-letter.discard"}
+LIMITS = {"quorum-queues", "classic-queues", "streams", "holding-queues", "delayed-messages", "dead-letter.discard"} | {
+    "delivery-limit:"
+}
 ORDINARY = {"quorum-queues", "holding-queues", "delayed-messages", "dead-letter.discard"}
 
 
@@ -38,7 +41,7 @@ class Api:
             )
             for kind, names in (("operator-policies", LIMITS), ("policies", ORDINARY)):
                 for name in names:
-                    self._accept(f"PUT /api/{kind}/{path}/{name}", self._keeper(kind, vhost, name))
+                    self._accept(f"PUT /api/{kind}/{path}/{quoted(name)}", self._keeper(kind, vhost, name))
             for name in ("dead-letter", "unroutable", "dead-letter.discard", "dead-letter.filter"):
                 binding = f"/api/bindings/{path}/e/{name}/q/{name.replace('filter', 'discard')}"
                 self._accept(f"PUT /api/exchanges/{path}/{name}", lambda _: None)

@@ -103,6 +103,8 @@ class BusyModel(Model):
         host.broker = lambda *_: SimpleNamespace(
             running_nodes=lambda: self._seen_by(machine),
             quorum_queues=lambda: self._queues(machine),
+            replicated_queues=lambda: (self._queues(machine), []),
+            quorum_critical=list,
             quorum_statuses=lambda: self._statuses(machine),
         )
         return host
