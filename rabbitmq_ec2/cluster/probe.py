@@ -35,19 +35,20 @@ class ProbeError(Unreachable):
         self.function, self.error = function, error
 
 
-def probe(endpoint: Endpoint, name: str, *, delays: bool, seconds: float = STEP_SECONDS) -> None:
+def probe(endpoint: Endpoint, name: str, *, delays: bool, seconds: float = STEP_SECONDS, classic: bool = False) -> None:
     """Check each function once. Raises ProbeError for the first that fails.
 
     The queue `name` is new and has one replica, on the node that takes the connection. So the result is about that node
-    alone. What a failed call leaves behind is deleted by the next one.
+    alone. What a failed call leaves behind is deleted by the next one. With `classic`, a classic queue takes its place.
     """
-    client, body = Client(endpoint, seconds), os.urandom(BODY_BYTES)
+    client, body, exchange = Client(endpoint, seconds), os.urandom(BODY_BYTES), name
+    name += ".classic" * classic
     try:
         with _checking(LOGINS):
             client.open()
         with _checking(DECLARATIONS):
             client.delete_queue(name)
-            client.declare_queue(name, _arguments(name))
+            client.declare_queue(name, _arguments(name, classic=classic))
             client.bind(name, "amq.topic")
         with _checking(CONFIRMS):
             client.publish("amq.topic", name, body, {})
@@ -59,7 +60,7 @@ def probe(endpoint: Endpoint, name: str, *, delays: bool, seconds: float = STEP_
             client.receive(body)
         if delays:
             with _checking(DELAYED_DELIVERY):
-                _delay(client, name, body[::-1])
+                _delay(client, exchange, name, body[::-1])
         with _checking(DECLARATIONS):
             client.delete_queue(name)
         with suppress(Unreachable, OSError):
@@ -68,24 +69,25 @@ def probe(endpoint: Endpoint, name: str, *, delays: bool, seconds: float = STEP_
         client.disconnect()
 
 
-def _arguments(name: str) -> Table:
+def _arguments(name: str, *, classic: bool) -> Table:
     """The queue dead-letters into itself, in the way that the cluster's policy sets for every team."""
+    common = {"x-queue-leader-locator": "client-local", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": name}
+    if classic:
+        return {**common, "x-queue-type": "classic"}
     return {
+        **common,
         "x-queue-type": "quorum",
         "x-quorum-initial-group-size": 1,
-        "x-queue-leader-locator": "client-local",
         "x-overflow": "reject-publish",
         "x-dead-letter-strategy": "at-least-once",
-        "x-dead-letter-exchange": "",
-        "x-dead-letter-routing-key": name,
     }
 
 
-def _delay(client: Client, name: str, body: bytes) -> None:
-    client.declare_exchange(name, "x-delayed-message", {"x-delayed-type": "direct"})
-    client.bind(name, name)
+def _delay(client: Client, exchange: str, queue: str, body: bytes) -> None:
+    client.declare_exchange(exchange, "x-delayed-message", {"x-delayed-type": "direct"})
+    client.bind(queue, exchange)
     due = time.monotonic() + DELAY_SECONDS
-    client.publish(name, name, body, {"x-delay": int(1000 * DELAY_SECONDS)})
+    client.publish(exchange, queue, body, {"x-delay": int(1000 * DELAY_SECONDS)})
     client.receive(body)
     if (early := due - time.monotonic()) > CLOCK_SKEW_SECONDS:
         raise Unreachable(f"a message arrived {early:.1f} s early")

@@ -17,16 +17,15 @@ declare(Declare, Asked, Node) ->
     amqqueue:get_type(Q) =:= rabbit_stream_queue andalso delayed_exchange_parts:runs(quorum_compat)
         andalso quorum_compat_overflow:prepare_stream(Q),
     case Declare(Q, Node) of
-        ?NOT_FORMED -> declare_again(Declare, Q, Node);
+        ?NOT_FORMED = Error -> case members(Q) of [] -> Error; Before -> declare_again(Declare, Q, Node, Before) end;
         Result -> Result
     end.
 
 %% A member that starts late on a busy node, or outlives a deletion, keeps running without a queue and blocks its name.
 %% This error means that the queue's record did not exist. So a member that ran both before and after belongs to none.
-declare_again(Declare, Q, Node) ->
-    Before = members(Q),
+declare_again(Declare, Q, Node, Before) ->
     case Declare(Q, Node) of
-        ?NOT_FORMED when Before =/= [] ->
+        ?NOT_FORMED ->
             [ra:force_delete_server(quorum_queues, Id) || {Id, _} = Member <- members(Q), lists:member(Member, Before)],
             Declare(Q, Node);
         Result -> Result

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import ssl
 from contextlib import suppress
+from functools import partial
 
 from rabbitmq_ec2.cluster.amqp import Endpoint
+from rabbitmq_ec2.cluster.broker import quoted
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.health import no_majority
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.limits import PROBE_VHOST
 from rabbitmq_ec2.cluster.loopback import HOST
-from rabbitmq_ec2.cluster.probe import LOGINS, ProbeError, probe
+from rabbitmq_ec2.cluster.probe import DECLARATIONS, LOGINS, ProbeError, probe
 from rabbitmq_ec2.cluster.protocols import AMQP
 from rabbitmq_ec2.node.credentials import logins
 from rabbitmq_ec2.node.credentials.certificate import TRUSTED
@@ -23,6 +25,11 @@ PAUSE_SECONDS = 45.0
 
 LASTING_SECONDS = 40.0
 """For which checks must keep failing. It outlasts the elections after a node loss, and takes at least two checks."""
+
+SATURATED_RUN_QUEUE = 4
+"""Erlang processes that wait for each CPU. An idle broker has none, and one with 100 saturated queues 20 to 50."""
+
+SATURATED_STEP_SECONDS = 60.0
 
 USER = "administrator"
 
@@ -58,7 +65,7 @@ class ProbeService:
                 if not self._should_serve():
                     return {"state": "pending"}
                 self._prepare()
-            probe(self._endpoint(), host.node, delays=host.cluster.delayed_plugin_required)
+            self._probe()
         except ProbeError as failure:
             self._is_prepared = failure.function != LOGINS
             if not self._should_serve():
@@ -72,6 +79,23 @@ class ProbeService:
             return {"state": "failing", "function": failure.function, "error": failure.error}
         self._due = host.clock.monotonic() + PAUSE_SECONDS
         return {"state": "passing"}
+
+    def _probe(self) -> None:
+        """A saturated broker gets a second chance. RabbitMQ gives a new quorum queue only 5 s to start, however busy."""
+        check = partial(probe, self._endpoint(), self._host.node, delays=self._host.cluster.delayed_plugin_required)
+        try:
+            check()
+        except ProbeError as failure:
+            if not self._is_saturated():
+                raise
+            log.info("the broker's CPU is saturated, so the probe checks again with more patience: %s", failure)
+            check(seconds=SATURATED_STEP_SECONDS, classic=failure.function == DECLARATIONS)
+
+    def _is_saturated(self) -> bool:
+        with suppress(Unreachable):
+            found = self._host.broker().get(f"nodes/{quoted(self._host.member)}?columns=run_queue,processors", dict)
+            return bool(found.get("run_queue", 0) >= SATURATED_RUN_QUEUE * found.get("processors", 1))
+        return False
 
     def _must_stay_off(self) -> bool:
         """An agent of release 0.4 would treat the probe's virtual host as a team's, and back up each change in it."""

@@ -10,7 +10,13 @@ from rabbitmq_ec2.operations.drill.faults import Fault
 from rabbitmq_ec2.operations.drill.faults.backups import lose_queues, restore_vhost, ten_backups
 from rabbitmq_ec2.operations.drill.faults.busy_roll import roll_busy, roll_saturated
 from rabbitmq_ec2.operations.drill.faults.delayed_backlog import delayed_backlog
-from rabbitmq_ec2.operations.drill.faults.file_system import break_efs, insert_file_system, lose_efs, remove_file_system
+from rabbitmq_ec2.operations.drill.faults.file_system import (
+    break_efs,
+    insert_file_system,
+    lose_efs,
+    remove_file_system,
+    require_nfs,
+)
 from rabbitmq_ec2.operations.drill.faults.flood import fill_delayed_exchange, fill_queue
 from rabbitmq_ec2.operations.drill.faults.full_disk import fill_volumes
 from rabbitmq_ec2.operations.drill.faults.growth import outgrow_throughput
@@ -116,7 +122,7 @@ def efs_drill(name: str, description: str, expected: str, mode: str, count: int,
 loss_drill = partial(Drill, cuts_power=True)
 service_drill = partial(Drill, rate=2, expected_crashes=(r"shutdown_error reason: killed .*\{id,channel\}",))
 """RabbitMQ kills a channel that is still held after its client has given up."""
-load_drill = partial(Drill, rate=2, storage="efs", prepare=insert_file_system(3), clean_up=remove_file_system(3))
+load_drill = partial(Drill, rate=2, storage="efs", prepare=require_nfs)
 volume_drill = partial(Drill, cuts_power=True, storage="ebs")
 
 NOTHING_LOST = "recovers automatically; quorum queues lose no confirmed message"

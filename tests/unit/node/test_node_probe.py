@@ -66,6 +66,21 @@ def test_a_fault_just_after_a_pass_is_known_within_100_seconds_and_nothing_is_st
     assert probing.states(5) == {"passing"}
 
 
+@pytest.mark.parametrize(("run_queue", "state"), [(1, "failing"), (60, "passing")])
+def test_only_a_saturated_broker_passes_with_a_classic_queue(probing, world, monkeypatch, run_queue, state):
+    def check(*_, classic=False, **__):
+        if not classic:
+            raise ProbeError("declarations", "cluster_not_formed")
+
+    world.loopback.on(f"GET /api/nodes/rabbit%40{NODE}", {"run_queue": run_queue, "processors": 2})
+    monkeypatch.setattr(probe_service, "probe", check)
+    probing.states(60)
+    assert probing.states(300) == {state}
+    monkeypatch.setattr(probe_service, "probe", probing._check)
+    probing.error = ProbeError("confirms", "no confirm")
+    assert "failing" in probing.states(120)
+
+
 def test_short_failures_never_add_up(probing):
     for _ in range(5):
         probing.error = ProbeError("declarations", "timeout")
