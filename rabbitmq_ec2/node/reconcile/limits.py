@@ -54,10 +54,9 @@ class ReconcileLimits:
                     _shield(broker, vhost, ordinary)
             if vhost not in no_limits:
                 with run.attempt(vhost=vhost, is_cap=True):
-                    caps = operator_policies(run.declared.caps(vhost))
-                    caps |= delivery_limit_policies(
-                        run.declared.caps(vhost), declared.delivery_limits if declared else {}
-                    )
+                    queues, own = run.declared.caps(vhost), declared.delivery_limits if declared else {}
+                    # The cap of classic queues stays last, because it can be refused.
+                    caps = delivery_limit_policies(queues, own) | operator_policies(queues)
                     if not declared and Key("vhosts", vhost) in run.ledger.owned:
                         _keep_higher_caps(vhost, caps, limits)
                     _apply_limits(broker, vhost, caps, limits)

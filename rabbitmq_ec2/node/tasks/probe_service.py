@@ -81,7 +81,7 @@ class ProbeService:
         return {"state": "passing"}
 
     def _probe(self) -> None:
-        """A saturated broker gets a second chance. RabbitMQ gives a new quorum queue only 5 s to start, however busy."""
+        """A saturated broker gets a second chance. RabbitMQ gives a new quorum queue only 5 s to start."""
         check = partial(probe, self._endpoint(), self._host.node, delays=self._host.cluster.delayed_plugin_required)
         try:
             check()

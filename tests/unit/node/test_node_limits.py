@@ -11,9 +11,8 @@ from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.node.tasks.apply_declarations import DRIFT_SECONDS, ApplyDeclarations
 from tests.unit.node.world import NODE, PEERS, QUEUES, World
 
-LIMITS = {"quorum-queues", "classic-queues", "streams", "holding-queues", "delayed-messages", "dead-letter.discard"} | {
-    "delivery-limit:"
-}
+LIMITS = {"quorum-queues", "classic-queues", "streams", "holding-queues", "delayed-messages", "dead-letter.discard"}
+LIMITS |= {"delivery-limit:"}
 ORDINARY = {"quorum-queues", "holding-queues", "delayed-messages", "dead-letter.discard"}
 
 
