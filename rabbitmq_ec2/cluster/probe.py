@@ -41,7 +41,7 @@ def probe(endpoint: Endpoint, name: str, *, delays: bool, seconds: float = STEP_
     The queue `name` is new and has one replica, on the node that takes the connection. So the result is about that node
     alone. What a failed call leaves behind is deleted by the next one. With `classic`, a classic queue takes its place.
     """
-    client, body, exchange = Client(endpoint, seconds), os.urandom(BODY_BYTES), name
+    client, body = Client(endpoint, seconds), os.urandom(BODY_BYTES)
     name += ".classic" * classic
     try:
         with _checking(LOGINS):
@@ -60,7 +60,7 @@ def probe(endpoint: Endpoint, name: str, *, delays: bool, seconds: float = STEP_
             client.receive(body)
         if delays:
             with _checking(DELAYED_DELIVERY):
-                _delay(client, exchange, name, body[::-1])
+                _delay(client, name, body[::-1])
         with _checking(DECLARATIONS):
             client.delete_queue(name)
         with suppress(Unreachable, OSError):
@@ -83,11 +83,11 @@ def _arguments(name: str, *, classic: bool) -> Table:
     }
 
 
-def _delay(client: Client, exchange: str, queue: str, body: bytes) -> None:
-    client.declare_exchange(exchange, "x-delayed-message", {"x-delayed-type": "direct"})
-    client.bind(queue, exchange)
+def _delay(client: Client, name: str, body: bytes) -> None:
+    client.declare_exchange(name, "x-delayed-message", {"x-delayed-type": "direct"})
+    client.bind(name, name)
     due = time.monotonic() + DELAY_SECONDS
-    client.publish(exchange, queue, body, {"x-delay": int(1000 * DELAY_SECONDS)})
+    client.publish(name, name, body, {"x-delay": int(1000 * DELAY_SECONDS)})
     client.receive(body)
     if (early := due - time.monotonic()) > CLOCK_SKEW_SECONDS:
         raise Unreachable(f"a message arrived {early:.1f} s early")

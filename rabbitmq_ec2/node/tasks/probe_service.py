@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ssl
 from contextlib import suppress
-from functools import partial
 
 from rabbitmq_ec2.cluster.amqp import Endpoint
 from rabbitmq_ec2.cluster.broker import quoted
@@ -13,7 +12,7 @@ from rabbitmq_ec2.cluster.health import no_majority
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.limits import PROBE_VHOST
 from rabbitmq_ec2.cluster.loopback import HOST
-from rabbitmq_ec2.cluster.probe import DECLARATIONS, LOGINS, ProbeError, probe
+from rabbitmq_ec2.cluster.probe import LOGINS, ProbeError, probe
 from rabbitmq_ec2.cluster.protocols import AMQP
 from rabbitmq_ec2.node.credentials import logins
 from rabbitmq_ec2.node.credentials.certificate import TRUSTED
@@ -81,15 +80,15 @@ class ProbeService:
         return {"state": "passing"}
 
     def _probe(self) -> None:
-        """A saturated broker gets a second chance. RabbitMQ gives a new quorum queue only 5 s to start."""
-        check = partial(probe, self._endpoint(), self._host.node, delays=self._host.cluster.delayed_plugin_required)
+        """RabbitMQ gives a new quorum queue, also that of a delayed exchange, only 5 s to start however busy it is."""
+        host = self._host
         try:
-            check()
+            probe(self._endpoint(), host.node, delays=host.cluster.delayed_plugin_required)
         except ProbeError as failure:
             if not self._is_saturated():
                 raise
-            log.info("the broker's CPU is saturated, so the probe checks again with more patience: %s", failure)
-            check(seconds=SATURATED_STEP_SECONDS, classic=failure.function == DECLARATIONS)
+            log.info("the broker's CPU is saturated, so the probe checks only that messages move: %s", failure)
+            probe(self._endpoint(), host.node, delays=False, seconds=SATURATED_STEP_SECONDS, classic=True)
 
     def _is_saturated(self) -> bool:
         with suppress(Unreachable):
