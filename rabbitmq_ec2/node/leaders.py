@@ -73,6 +73,7 @@ SPREAD_LEADERS = (
 All = [node() | [Node || {_, Node} <- Peers]],
 spawn(fun() -> catch rabbit_amqqueue:rebalance(stream, <<".*">>, <<".*">>) end),
 lists:usort([rabbit_fifo:version() | [Version || {Version, _} <- Peers]]) =:= [rabbit_fifo:version()]
+andalso lists:usort(erpc:multicall(All, dets, sync, [ra_log_meta], 1000)) =:= [{ok, ok}]
 andalso global:trans({spread_leaders, self()}, fun() ->
     Leaders = [Leader || Queue <- rabbit_amqqueue:list_by_type(rabbit_quorum_queue),
                          All -- rabbit_amqqueue:get_quorum_nodes(Queue) =:= [], {Name, _} <- [amqqueue:get_pid(Queue)],
@@ -88,7 +89,8 @@ end, All, 3).
 """RabbitMQ's own rebalance exits at the first queue whose leader has crashed or is being deleted. It also counts
 streams and unreplicated queues into a node's share, and one transfer that hangs stalls its queue for 30 s.
 
-Quorum queues stay where they are during an upgrade, in which a newer node cannot win their elections.
+Quorum queues stay where they are during an upgrade, in which a newer node cannot win their elections, and while a node
+takes over a second to store a vote, because their elections would then fail.
 """
 
 

@@ -1,4 +1,5 @@
 %% Completes interrupted queue declarations, and restarts replicas that Ra has given up on after three crashes in 5 s.
+%% It also ends elections that repeat forever.
 %%
 %% RabbitMQ records a quorum queue, starts its replicas and then triggers the first election. After a node loss or
 %% partition in between, the queue lacks replicas or a leader. Nothing retries, and the queue blocks every roll.
@@ -29,13 +30,17 @@ handle_info(timeout, Failed) ->
     Counts = [{Key, check(Queue, Replica, maps:get(Key, Failed, 0) + 1)}
               || delayed_exchange_parts:runs(?MODULE), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
                  {Name, _} <- [amqqueue:get_pid(Queue)], Replica <- [replica(Name)],
-                 Replica =:= stopped orelse is_blank(Replica), Key <- [{Name, id(Queue), is_blank(Replica)}]],
+                 Replica =:= stopped orelse Replica =:= candidate orelse is_blank(Replica),
+                 Key <- [{Name, id(Queue), is_blank(Replica) orelse Replica}]],
     {noreply, maps:from_list(Counts), ?EVERY};
 handle_info(_, Failed) -> {noreply, Failed, ?EVERY}.
 
 check(Queue, stopped, Count) ->
     lists:member(Count, ?RESTARTS) andalso spawn(fun() -> restart(Queue) end),
     Count rem lists:last(?RESTARTS);
+check(Queue, candidate, Count) ->
+    Count > 1 andalso spawn(fun() -> try withdraw(Queue) catch _:_ -> ok end end),
+    Count;
 check(_, _, Count) when Count < ?CHECKS -> Count;
 check(Queue, _, Count) ->
     try repair(Queue) catch _:_ -> ok end,  % such as an unreachable peer: the next check retries
@@ -48,6 +53,19 @@ restart(Queue) ->
         logger:warning("Restarting the stopped replica of ~ts", [rabbit_misc:rs(amqqueue:get_name(Queue))]),
         {Name, _} = amqqueue:get_pid(Queue),
         rabbit_quorum_queue:restart_server({Name, node()})
+    end.
+
+%% A candidate on a quiet node, such as one that has just returned, starts new terms faster than busy voters can store
+%% their votes, and their backlog only grows. Without it they elect one of themselves. It is then started like any other.
+withdraw(Queue) ->
+    {Name, _} = amqqueue:get_pid(Queue),
+    Others = [erpc:call(Node, ?MODULE, replica, [Name], ?TIMEOUT) || Node <- rabbit_queue_type:get_nodes(Queue) -- [node()]],
+    maybe
+        [_, _ | _] ?= Others,
+        [] ?= [State || State <- Others, State =/= follower, State =/= pre_vote],
+        candidate ?= replica(Name),
+        logger:warning("Stopping the candidate of ~ts, whose election keeps failing", [rabbit_misc:rs(amqqueue:get_name(Queue))]),
+        ra:stop_server(quorum_queues, {Name, node()})
     end.
 
 %% Blank replicas could outvote one that holds messages. So all must be blank, or the others a working majority.

@@ -11,6 +11,7 @@ from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.leaders import SPREAD_LEADERS, TRANSFER_LEADERS
 from tests.lab.apart.brokers import API, plain_brokers
+from tests.lab.apart.test_queue_semantics import eventually
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -130,6 +131,36 @@ def test_a_transfer_that_hangs_ends_in_an_election_and_local_consumers_go_on(bro
         channel.basic_publish("", "hanging", b"after")
         assert next(deliveries)[2] == b"after"
         channel.queue_delete("hanging")
+
+
+SLOW_VOTES = """
+spawn(fun() ->
+    register(slow_votes, self()),
+    (fun Loop() ->
+        sys:suspend(ra_log_meta), timer:sleep(2200), sys:resume(ra_log_meta),
+        receive stop -> ok after 5 -> Loop() end
+    end)()
+end).
+"""
+"""Each vote takes two writes, which together outlast the longest election timeout."""
+
+
+def test_a_candidate_that_outruns_its_voters_gives_way_and_returns(brokers):
+    def states():
+        return [member["Raft State"] for member in brokers.api("GET", "queues/quorum/%2F/outrun/status")]
+
+    with brokers.channel(1) as channel:
+        channel.queue_declare("outrun", durable=True, arguments={"x-queue-leader-locator": "client-local"})
+    for number in (1, 2):
+        brokers.evaluate(SLOW_VOTES, number)
+    try:
+        brokers.evaluate("ra:trigger_election({'%2F_outrun', node()}).", 3)
+        eventually(lambda: "noproc" in states(), 40)
+        eventually(lambda: sorted(states()) == ["follower", "follower", "leader"], 120)
+    finally:
+        for number in (1, 2):
+            brokers.evaluate("slow_votes ! stop.", number)
+    brokers.api("DELETE", "queues/%2F/outrun")
 
 
 def test_a_silent_nodes_queues_elect_leaders_and_its_replicas_recover(brokers, queues):
