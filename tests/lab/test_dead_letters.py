@@ -35,7 +35,7 @@ def test_a_new_virtual_host_has_its_limits_and_dead_letters_within_a_minute(lab:
         return {item["name"] for item in broker.get(kind, list) if item["vhost"] == "new-team"}
 
     eventually(lambda: named("policies") == {*policies(), *shields()}, 60)
-    assert named("operator-policies") == set(operator_policies(queues))
+    assert named("operator-policies") == {*operator_policies(queues), "delivery-limit:"}
     assert broker.is_bound("new-team", "dead-letter", "dead-letter")
     broker.change("DELETE", "vhosts/new-team", None)
 

@@ -30,7 +30,7 @@ is_delivery(_) -> false.
 read(Reader, {_, _} = Delivery) -> gen_server:cast(Reader, Delivery).
 
 init({Worker, QName}) ->
-    process_flag(trap_exit, true), % to stop with the worker, also when that stops normally
+    monitor(process, Worker), % the link does not report a normal stop
     erlang:send_after(?EVERY, self(), check),
     {ok, #state{worker = Worker, queue = QName, files = no_files()}}.
 
@@ -56,6 +56,7 @@ handle_info(check, #state{files = Files, checks = Checks, has_read = HasRead} = 
     erlang:send_after(?EVERY, self(), check),
     Kept = case HasRead andalso Checks rem ?OPEN_CHECKS > 0 of true -> Files; false -> ra_flru:evict_all(Files) end,
     {noreply, compact(S#state{files = Kept, checks = Checks + 1, has_read = false})};
+handle_info({'DOWN', _, process, Worker, _}, #state{worker = Worker} = S) -> {stop, normal, S};
 handle_info(_, S) -> {noreply, S}.
 
 no_files() -> ra_flru:new(?FILES, fun({_, Segment}) -> _ = ra_log_segment:close(Segment), ok end).

@@ -175,7 +175,8 @@ def unroutable_dead_letters():
     one.basic_reject(one.basic_get("source")[0].delivery_tag, requeue=False)
     one.connection.sleep(2)
     later = channel("later")
-    return "Keeps it" if within(45, lambda: later.queue_declare("later", passive=True).method.message_count) else "Drops it"
+    has_arrived = within(45, lambda: later.queue_declare("later", passive=True).method.message_count)
+    return "Keeps it" if has_arrived else "Drops it"
 
 
 @scenario
