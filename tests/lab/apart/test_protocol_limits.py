@@ -29,6 +29,7 @@ LARGE = "x" * 400_000  # three fill a queue
 DELAYED = "amq.delayed.later"
 BAD_LOGIN, FAILURE, QUOTA_EXCEEDED = 4, 0x80, 0x97  # MQTT
 NO_STREAM, ACCESS_REFUSED, PRECONDITION_FAILED = 0x02, 0x10, 0x11  # stream protocol
+HEARTBEAT = b"\0\x17\0\1"
 
 SEGMENT_SIZE = """
     {ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"capped">>, queue, <<"events">>)),
@@ -261,7 +262,9 @@ def test_a_lower_cap_restarts_no_stream_that_has_a_consumer(broker):
         before = broker.evaluate(size)
         team(broker, name, queues={"max_length_bytes": MIB})
         sweep(broker)
-        assert (client.answer(2), broker.evaluate(size)) == (SILENT, before)
+        while (answer := client.answer(0.5)) == HEARTBEAT:
+            pass
+        assert (answer, broker.evaluate(size)) == (SILENT, before)
     eventually(lambda: broker.evaluate(size) == str(MIB // 4))
 
 

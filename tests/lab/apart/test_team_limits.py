@@ -190,6 +190,7 @@ def test_a_refused_stream_leaves_no_policy(brokers):
     with brokers.channel(vhost="churn") as channel, pytest.raises(ChannelClosedByBroker):
         declare(channel, "s", STREAM | {"x-max-length-bytes": 10**6})
     assert names(brokers, "policies", "churn") | names(brokers, "operator-policies", "churn") == set()
+    deploy(brokers, "churn", max_queues=1)
 
 
 # -- Delivery limits --
