@@ -138,7 +138,7 @@ spawn(fun() ->
     register(slow_votes, self()),
     (fun Loop() ->
         sys:suspend(ra_log_meta), timer:sleep(2200), sys:resume(ra_log_meta),
-        receive stop -> ok after 5 -> Loop() end
+        receive stop -> ok after 0 -> Loop() end
     end)()
 end).
 """
