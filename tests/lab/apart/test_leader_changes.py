@@ -154,7 +154,7 @@ def test_a_candidate_that_outruns_its_voters_gives_way_and_returns(brokers):
     for number in (1, 2):
         brokers.evaluate(SLOW_VOTES, number)
     try:
-        brokers.evaluate("ra:trigger_election({'%2F_outrun', node()}).", 3)
+        brokers.evaluate("ok = ra:transfer_leadership({'%2F_outrun', node()}, {'%2F_outrun', b3@localhost}).")
         eventually(lambda: "noproc" in states(), 40)
         eventually(lambda: sorted(states()) == ["follower", "follower", "leader"], 120)
     finally:
