@@ -94,9 +94,9 @@ def assert_probe_was_quiet(lab):
     while [one.probe["state"] for one in survey(lab.deployment).current_health().values()] != ["passing"] * 3:
         assert time.monotonic() < deadline, "not all probes pass"
         time.sleep(3)
-    lines = logs.read(lab.deployment, logs.Search(service="agent"), datetime.now(UTC) - timedelta(hours=1)).values()
+    lines = logs.read(lab.deployment, logs.Search(service="agent"), datetime.now(UTC) - timedelta(hours=1))
     assert lines
-    assert [line.message for line in lines if "the probe is failing" in line.message] == []
+    assert [line.message for _, line in lines if "the probe is failing" in line.message] == []
 
 
 def identities(lab):
