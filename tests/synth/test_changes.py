@@ -48,7 +48,7 @@ SETTINGS: dict[str, dict[str, Any]] = {
         "queues": {"max_length": 5000, "max_length_bytes": 1024**2, "delivery_limit": 5, "max_delayed_messages": 5000}
         | {"max_stream_bytes": 1024**2},
         "virtual_host_limits": {"max_queues": 50, "max_connections": 60, "max_bytes": 1024**3}
-        | {"max_channels": 70, "max_consumers": 80},
+        | {"max_channels": 70, "max_consumers": 80, "max_retained_messages": 90, "max_retained_bytes": 1024**2},
         "alarms": {"recipients": ["on-call@example.com"], "max_queues": 1000},
         "broker": {
             "plugins": ["rabbitmq_shovel"],

@@ -12,6 +12,7 @@ ROUTINE = {
     r"rabbit_reader.*exit: channel_termination_timeout": "a closing connection gives up on a channel that is waiting",
     r"inet.tcp_close.*osiris_replica.terminate": "a stream replica that is stopping closes its TLS socket as a TCP one",
     r"ra_server_sup\}.*start_error reason: \{already_started": "a declaration finds a member of an interrupted one",
+    r"dlx_worker:init/1.*exit: \{error,ra_command_failed\}": "a dead-letter worker's queue stops while that starts",
 }
 """What stock RabbitMQ logs when a node or replica starts, stops or is lost, and why it does no harm."""
 
@@ -87,6 +88,9 @@ def _reports(lines: Iterable[str]) -> list[tuple[int, str, list[str]]]:
 
 @cache
 def _in_plugin() -> str:
-    """Matches a stack frame, an initial call or a supervised child in one of the plugin's modules."""
+    """Matches a stack frame, an initial call or a supervised child in one of the plugin's modules.
+
+    RabbitMQ's dead-letter workers do not count, although the plugin starts them.
+    """
     modules = "|".join(source.stem for source in shipped("plugin/src").rglob("*.erl"))
-    return rf"\b({modules})\.erl\b|(initial call: |mfargs, ?\{{)({modules})\b"
+    return rf"\b({modules})\.erl\b|(initial call: |mfargs, ?\{{)({modules})\b(?!,start_worker)"

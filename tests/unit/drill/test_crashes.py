@@ -9,7 +9,7 @@ from botocore.exceptions import ClientError
 from rabbitmq_ec2.operations import logs
 from rabbitmq_ec2.operations.drill import run
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
-from rabbitmq_ec2.operations.drill.crashes import find_crashes
+from rabbitmq_ec2.operations.drill.crashes import Crash, find_crashes
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab import broker_logs
 from tests.unit.drill.test_report import result
@@ -139,3 +139,10 @@ def test_lab_tests_see_each_crash_once_and_a_pattern_lasts_as_long_as_its_cluste
     watched.watch_file(tmp_path / "another", "b1", tmp_path / "its log")
     (tmp_path / "its log").write_text(KILLED)
     assert "1 x b1: supervisor: {local,plugin_part_failover}" in broker_logs.describe(watched.unexpected([]))
+
+
+@pytest.mark.parametrize(("reason", "is_routine"), [("{error,ra_command_failed}", True), ("badarg", False)])
+def test_a_dead_letter_worker_may_lose_its_queue_while_it_starts(reason, is_routine):
+    own = ["crasher:", "initial call: rabbit_fifo_dlx_worker:init/1", f"exception exit: {reason}"]
+    crash = Crash("node", [own, ["{mfargs,{safeguard_dead_letters,start_worker,undefined}},"]])
+    assert crash.is_expected() is is_routine
