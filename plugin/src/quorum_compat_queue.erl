@@ -89,7 +89,7 @@ is_valid(_, _) -> false.
 %% A backup reports its own failure, which is expected while a queue has a member on RabbitMQ 4.2.
 unreadable(_, live_indexes, _) -> unreadable;
 unreadable({Name, _}, Function, Why) ->
-    delayed_exchange_parts:report("cannot read ~ts of queue ~ts (~ts)", [Function, Name, Why]),
+    plugin_parts:report("cannot read ~ts of queue ~ts (~ts)", [Function, Name, Why]),
     unreadable.
 
 command(Q, Command) ->
@@ -98,7 +98,7 @@ command(Q, Command) ->
         _ -> unavailable
     end.
 
-%% A failing command crashes every replica, so delayed_exchange_shapes tries each of these before the server starts.
+%% A failing command crashes every replica, so plugin_shapes tries each of these before the server starts.
 make({enqueue, Msg}) -> rabbit_fifo:make_enqueue(undefined, undefined, Msg);
 make({remove, Consumer}) -> rabbit_fifo:make_checkout(Consumer, remove, #{});
 %% A second checkout updates a consumer in place (merge_consumer/5, rabbit_fifo.erl).

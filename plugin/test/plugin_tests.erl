@@ -8,7 +8,7 @@
 %% ---- Erlang ----
 
 this_erlang_has_the_functions_that_the_plugin_calls_test() ->
-    ?assertEqual([], [Call || {Module, _, _} = Call <- delayed_exchange_check:missing(), code:which(Module) =/= non_existing]).
+    ?assertEqual([], [Call || {Module, _, _} = Call <- plugin_check:missing(), code:which(Module) =/= non_existing]).
 
 %% ---- Authorization ----
 
@@ -189,7 +189,7 @@ a_part_that_is_off_stops_its_modules_only_test_() ->
                quorum_failover, quorum_recovery, quorum_repair],
     [fun() ->
          application:set_env(?APPLICATION, off, [Off]),
-         try ?assertEqual(Stopped, [Module || Module <- Modules, not delayed_exchange_parts:runs(Module)])
+         try ?assertEqual(Stopped, [Module || Module <- Modules, not plugin_parts:runs(Module)])
          after application:unset_env(?APPLICATION, off)
          end
      end || {Off, Stopped} <- [{compatibility, [quorum_compat, quorum_compat_tx]}, {backup, [message_backup_api]},

@@ -19,7 +19,7 @@
 
 dispatcher() ->
     [{Path, ?MODULE, Resource}
-     || delayed_exchange_parts:runs(?MODULE),
+     || plugin_parts:runs(?MODULE),
         {Path, Resource} <- [{"/message-backup", messages}, {"/message-backup-definitions", definitions},
                              {"/message-restore", queue}, {"/message-backup/:vhost/:queue", queue}]].
 web_ui() -> [{javascript, []}].

@@ -18,7 +18,7 @@
 -define(DAY, 86400000).
 
 register() ->
-    case delayed_exchange_parts:runs(?MODULE) of
+    case plugin_parts:runs(?MODULE) of
         true ->
             ok = rabbit_registry:register(channel_interceptor, atom_to_binary(?MODULE), ?MODULE),
             rabbit_msg_interceptor:add([{?MODULE, #{}}]);

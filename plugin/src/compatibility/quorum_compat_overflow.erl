@@ -53,7 +53,7 @@ reconcile(Seen) ->
 %% Reconciles one queue at once, for a restore that must not wait for the next sweep.
 reconcile_queue(Q) ->
     [reconcile_queue(Kind, Q, rabbit_policy:list_op(amqqueue:get_vhost(Q)))
-     || delayed_exchange_parts:runs(?MODULE), Kind <- kind(Q)].
+     || plugin_parts:runs(?MODULE), Kind <- kind(Q)].
 
 %% One queue's failure must not keep the others waiting.
 reconcile_queue(Kind, Q, Policies) ->

@@ -26,7 +26,7 @@ segment(Asked, Limit) -> min(Asked, max(Limit div 4, ?MIN_SEGMENT)).
 
 %% As segment/2, for values that may be undefined.
 fitted(Asked, Limit) ->
-    case is_integer(Limit) andalso delayed_exchange_parts:runs(?MODULE) of
+    case is_integer(Limit) andalso plugin_parts:runs(?MODULE) of
         true when is_integer(Asked) -> segment(Asked, Limit);
         true when Asked =:= undefined -> segment(?DEFAULT_SEGMENT, Limit);
         _ -> Asked

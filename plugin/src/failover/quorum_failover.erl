@@ -28,7 +28,7 @@ handle_cast(_, Silent) -> {noreply, Silent, ?EVERY}.
 %% The state maps each silent node to its failed checks. They count anew after each attempt.
 handle_info(timeout, Silent) ->
     {noreply, maps:from_list([{Node, check(Node, maps:get(Node, Silent, 0))}
-                              || delayed_exchange_parts:runs(?MODULE), Node <- suspects(node())]), ?EVERY};
+                              || plugin_parts:runs(?MODULE), Node <- suspects(node())]), ?EVERY};
 handle_info(_, Silent) -> {noreply, Silent, ?EVERY}.
 
 check(_, Failed) when Failed + 1 < ?CHECKS -> Failed + 1;

@@ -13,8 +13,8 @@
 -define(WORKERS, 8).
 
 start_replicas() ->
-    delayed_exchange_parts:runs(?MODULE) andalso quorum_votes:prioritize(),
-    Queues = [Queue || delayed_exchange_parts:runs(?MODULE), not rabbit:is_booted(),
+    plugin_parts:runs(?MODULE) andalso quorum_votes:prioritize(),
+    Queues = [Queue || plugin_parts:runs(?MODULE), not rabbit:is_booted(),
                        Queue <- rabbit_amqqueue:list_local_quorum_queues()],
     Shares = maps:groups_from_list(fun(Queue) -> erlang:phash2(amqqueue:get_name(Queue), ?WORKERS) end, Queues),
     Workers = [spawn_monitor(fun() -> rabbit_quorum_queue:recover(<<>>, Share) end) || Share <- maps:values(Shares)],

@@ -28,7 +28,7 @@ handle_cast(_, Failed) -> {noreply, Failed, ?EVERY}.
 handle_info(timeout, Failed) ->
     quorum_votes:prioritize(),
     Counts = [{Key, check(Queue, Replica, maps:get(Key, Failed, 0) + 1)}
-              || delayed_exchange_parts:runs(?MODULE), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
+              || plugin_parts:runs(?MODULE), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
                  {Name, _} <- [amqqueue:get_pid(Queue)], Replica <- [replica(Name)],
                  Replica =:= stopped orelse Replica =:= candidate orelse is_blank(Replica),
                  Key <- [{Name, id(Queue), is_blank(Replica) orelse Replica}]],

@@ -49,7 +49,7 @@ wrap({function, At, Name, Arity, Clauses}, Functions) when is_map_key({Name, Ari
 wrap(Form, _) -> [Form].
 
 load() ->
-    lists:foreach(fun load/1, [Module || delayed_exchange_parts:runs(?MODULE), Module := _ <- guarded()]).
+    lists:foreach(fun load/1, [Module || plugin_parts:runs(?MODULE), Module := _ <- guarded()]).
 
 %% A module is missing if its plugin is not enabled, and already guarded after `rabbitmqctl stop_app`.
 load(Module) ->
@@ -58,7 +58,7 @@ load(Module) ->
         File = file(Module, Original),
         false ?= code:is_loaded(Module) =:= {file, File},
         Result = maybe {ok, Code} ?= file:read_file(File), code:load_binary(Module, File, Code) end,
-        Result =:= {module, Module} orelse delayed_exchange_parts:report("cannot guard ~ts: ~0p", [Module, Result])
+        Result =:= {module, Module} orelse plugin_parts:report("cannot guard ~ts: ~0p", [Module, Result])
     end.
 
 unload() ->

@@ -14,7 +14,7 @@
 %% The caller has authorized the declaration. A publish may also declare a delay queue, which is internal.
 declare(Declare, Asked, Node) ->
     Q = case is_stomp() andalso not amqqueue:is_internal(Asked) of true -> as_by_channel(Asked); false -> typed(Asked) end,
-    amqqueue:get_type(Q) =:= rabbit_stream_queue andalso delayed_exchange_parts:runs(quorum_compat)
+    amqqueue:get_type(Q) =:= rabbit_stream_queue andalso plugin_parts:runs(quorum_compat)
         andalso quorum_compat_overflow:prepare_stream(Q),
     case Declare(Q, Node) of
         ?NOT_FORMED = Error -> case members(Q) of [] -> Error; Before -> declare_again(Declare, Q, Node, Before) end;
@@ -73,13 +73,13 @@ as_by_channel(Q) ->
                              arguments = amqqueue:get_arguments(Q)},
     delayed_exchange_guard:check_method(Asked),
     #'queue.declare'{arguments = Given} =
-        case delayed_exchange_parts:runs(quorum_compat) of true -> quorum_compat:declare(Asked, QName); false -> Asked end,
+        case plugin_parts:runs(quorum_compat) of true -> quorum_compat:declare(Asked, QName); false -> Asked end,
     Args = rabbit_amqqueue:augment_declare_args(VHost, Durable, is_pid(Owner), AutoDelete, Given),
     amqqueue:new(QName, none, Durable, AutoDelete, Owner, Args, VHost, amqqueue:get_options(Q),
                  rabbit_amqqueue:get_queue_type(Args)).
 
 consumer_arguments(Q, Args) ->
-    case is_stomp() andalso delayed_exchange_parts:runs(quorum_compat) of
+    case is_stomp() andalso plugin_parts:runs(quorum_compat) of
         true -> quorum_compat_consumers:admit(amqqueue:get_name(Q), false, Args);
         false -> Args
     end.

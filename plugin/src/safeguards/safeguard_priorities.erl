@@ -16,7 +16,7 @@
 
 %% RabbitMQ refuses the arguments in this list unless the queue's type has them. It does not compare this one when a
 %% quorum queue is declared again, so a queue that was created without it keeps working.
-arguments(All, queue_arguments) -> All(queue_arguments) -- [?ARGUMENT || delayed_exchange_parts:runs(quorum_compat)];
+arguments(All, queue_arguments) -> All(queue_arguments) -- [?ARGUMENT || plugin_parts:runs(quorum_compat)];
 arguments(All, Kind) -> All(Kind).
 
 %% The unranked queues come first, because only a stream can fail a delivery.

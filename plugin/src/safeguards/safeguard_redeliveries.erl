@@ -8,7 +8,7 @@
 
 -guards([{rabbit_queue_type, handle_event, 3}]).
 
--define(TABLE, delayed_exchange_parts).
+-define(TABLE, plugin_parts).
 %% Seconds for which a queue is reported.
 -define(SHOWN, 86400).
 

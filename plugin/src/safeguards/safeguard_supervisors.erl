@@ -23,7 +23,7 @@
 %% RabbitMQ's supervisor restarts all queues' workers without a pause, and exits for good above 100 restarts a second.
 %% Each queue that then becomes a leader crashes. This one takes its name, and leaves restarts to safeguard_dead_letters.
 replace() ->
-    case delayed_exchange_parts:runs(?MODULE) of
+    case plugin_parts:runs(?MODULE) of
         true ->
             ok = rabbit_sup:stop_child(?DEAD_LETTERS),
             Child = #{id => ?DEAD_LETTERS, start => {supervisor2, start_link, [?MODULE, keeper]},
@@ -53,7 +53,7 @@ init(workers) ->
 publish(Publish, Msg, Reason, Exchange, Key, QName) ->
     try Publish(Msg, Reason, Exchange, Key, QName)
     catch _:Error:Stack ->
-        delayed_exchange_parts:report("~ts dropped an at-most-once dead letter: ~0p",
+        plugin_parts:report("~ts dropped an at-most-once dead letter: ~0p",
                                       [rabbit_misc:rs(QName), message_backup_reader:cause(Error, Stack)]),
         ok
     end.

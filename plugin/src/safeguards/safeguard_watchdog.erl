@@ -17,7 +17,7 @@ handle_cast(_, State) -> {noreply, State, ?EVERY}.
 
 %% A node in maintenance mode is left alone, because a plugin that starts opens its ports.
 handle_info(_, {Seen, _} = State) ->
-    case delayed_exchange_parts:runs(?MODULE) andalso rabbit:is_booted() andalso rabbit:is_serving() of
+    case plugin_parts:runs(?MODULE) andalso rabbit:is_booted() andalso rabbit:is_serving() of
         true -> {noreply, try check(State) catch exit:_ -> State end, ?EVERY}; % a busy or stopping process did not answer
         false -> {noreply, {Seen, []}, ?EVERY}
     end.

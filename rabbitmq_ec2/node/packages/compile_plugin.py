@@ -46,7 +46,7 @@ def build(sources: Path, root: Path, run: Runner, parts_off: Sequence[str] = ())
     if not result.ok or "undefined callback" in result.output:  # only a warning, but the server would call it
         said = result.output.strip()[:800]
         raise Refusal(f"the delayed-message exchange does not compile: {said}", str(sources), REMEDY)
-    check = ["erl", "-noinput", "-pa", str(unfinished / "ebin"), "-s", "delayed_exchange_check", "main"]
+    check = ["erl", "-noinput", "-pa", str(unfinished / "ebin"), "-s", "plugin_check", "main"]
     result = run([*with_server, *check, "-extra", *parts_off], limit=COMPILE_LIMIT_SECONDS)
     if not result.ok:
         misfits = " ".join(result.output.split())[:800]

@@ -49,7 +49,7 @@ KEEP_CRASHING = """
 Others = fun() -> [whereis(delayed_exchange_manager), whereis(plugin_part_compatibility)] end,
 Before = Others(),
 [begin catch exit(whereis(quorum_failover), kill), timer:sleep(50) end || _ <- lists:seq(1, 20)],
-{maps:get(parts, delayed_exchange_parts:status()), Others() =:= Before}.
+{maps:get(parts, plugin_parts:status()), Others() =:= Before}.
 """
 
 

@@ -1,10 +1,10 @@
 %% GET /api/plugin-status               the plugin's parts on each node, for monitoring users
 %% GET /api/plugin-status/VHOST/QUEUE   what the plugin can read of a queue, for administrators (`verify`)
--module(delayed_exchange_status_api).
+-module(plugin_status_api).
 -behaviour(rabbit_mgmt_extension).
 -include_lib("rabbitmq_management_agent/include/rabbit_mgmt_records.hrl").
 -export([dispatcher/0, web_ui/0, init/2, is_authorized/2, resource_exists/2, content_types_provided/2, read/2]).
--calls([{delayed_exchange_parts, status, 0}, {delayed_exchange_shapes, of_queue, 1}]).
+-calls([{plugin_parts, status, 0}, {plugin_shapes, of_queue, 1}]).
 
 %% Milliseconds for all nodes.
 -define(TIMEOUT, 4000).
@@ -24,8 +24,8 @@ is_authorized(Req, Context) ->
 
 read(Req, Context) ->
     Items = case queue(Req) of
-                all -> of_nodes(delayed_exchange_parts, status, []);
-                QName -> of_nodes(delayed_exchange_shapes, of_queue, [QName])
+                all -> of_nodes(plugin_parts, status, []);
+                QName -> of_nodes(plugin_shapes, of_queue, [QName])
             end,
     {rabbit_json:encode(Items), Req, Context}.
 

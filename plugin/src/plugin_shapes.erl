@@ -1,5 +1,5 @@
 %% Checks the shapes of RabbitMQ's private data that the plugin relies on. A check passes if it raises nothing.
--module(delayed_exchange_shapes).
+-module(plugin_shapes).
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
 -export([of_server/0, of_queue/1]).
@@ -31,7 +31,7 @@ of_server() ->
 
 failing(Checks) ->
     [unicode:characters_to_binary(io_lib:format("~ts (~ts): ~0P;", [Name, Part, Reason, 8]))
-     || {Part, Name, Check} <- Checks, delayed_exchange_parts:is_on(Part),
+     || {Part, Name, Check} <- Checks, plugin_parts:is_on(Part),
         Reason <- try Check() of _ -> [] catch _:Error -> [Error] end].
 
 messages() ->
@@ -141,7 +141,7 @@ of_queue(QName) ->
     {ok, Q} = rabbit_amqqueue:lookup(QName),
     Checks = [Check || amqqueue:get_type(Q) =:= rabbit_quorum_queue, Check <- of_replica(Q)],
     {Messages, Unreadable} =
-        try {delayed_exchange_parts:is_on(backup) andalso message_backup_export:count(Q), []}
+        try {plugin_parts:is_on(backup) andalso message_backup_export:count(Q), []}
         catch throw:{failed, Format, Arguments} -> {false, [unicode:characters_to_binary(io_lib:format(Format, Arguments))]}
         end,
     #{node => node(), messages => Messages, misfits => failing(Checks) ++ Unreadable}.

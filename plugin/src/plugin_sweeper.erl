@@ -1,6 +1,6 @@
 %% Corrects what bypasses the channel interceptors: the HTTP API, definition imports, AMQP 1.0 and older nodes.
 %% One process sweeps `bindings` to delay queues, another the `policies` of quorum_compat_overflow.
--module(delayed_exchange_sweeper).
+-module(plugin_sweeper).
 -behaviour(gen_server).
 -export([start_link/1, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 

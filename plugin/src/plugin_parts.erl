@@ -1,7 +1,7 @@
 %% The plugin's parts: which are on, their supervisors, and their status. A part that keeps crashing pauses alone.
 %%
 %% The application's `off` setting lists parts (broker.plugin_parts), or single failover modules (benchmarks/failover.py).
--module(delayed_exchange_parts).
+-module(plugin_parts).
 -behaviour(supervisor2).
 -export([start_link/0, init/1, is_on/1, runs/1, report/2, status/0]).
 
@@ -26,8 +26,8 @@ init(Part) ->
     {ok, {#{intensity => ?CRASHES, period => 60},
           [#{id => Module, start => {Module, start_link, Args}, shutdown => 10000} || {Module, Args} <- processes(Part)]}}.
 
-processes(delayed_exchange) -> [{delayed_exchange_manager, []}, {delayed_exchange_sweeper, [bindings]}];
-processes(compatibility) -> [{delayed_exchange_sweeper, [policies]}];
+processes(delayed_exchange) -> [{delayed_exchange_manager, []}, {plugin_sweeper, [bindings]}];
+processes(compatibility) -> [{plugin_sweeper, [policies]}];
 processes(backup) -> []; % Each request runs in processes of its own, which are linked to no other part.
 processes(budgets) -> [{vhost_budget, []}];
 processes(safeguards) -> [{safeguard_dead_letters, []}, {safeguard_watchdog, []}];
