@@ -67,31 +67,41 @@ KEPT = "%s = Suspected(true) =/= []."
 KEPT_LIMIT = 90.0
 """Seconds until the nodes' agents must have had its messages delivered again."""
 
+ATTEMPTS = 5
+"""The leaders must move within a moment of the consumers' loss, so an attempt can miss the defect."""
+
 
 def move_leads_while_zone_is_out(cluster: WatchedCluster, _: Options) -> None:
     """Queues get other leaders just when consumers' zone is out. RabbitMQ 4.3 then keeps what these consumers had."""
     *others, out = cluster.environment.nodes
 
-    def evaluate(expression: str) -> None:
-        cluster.lab.run_on(others[0].name, "rabbitmqctl", "eval", SUSPECTED % f"rabbit@{out.name}" + expression)
-
-    def wait(kept: str, limit: float) -> None:
+    def evaluate(expression: str, limit: float = 0) -> OperationError | None:
+        """Repeats it until it succeeds. Returns the last error if `limit` seconds pass first."""
         deadline = time.monotonic() + limit
         while True:
             try:
-                return evaluate(KEPT % kept)
-            except OperationError:
-                if time.monotonic() > deadline:
-                    raise
+                cluster.lab.run_on(others[0].name, "rabbitmqctl", "eval", SUSPECTED % f"rabbit@{out.name}" + expression)
+                return None
+            except OperationError as error:
+                if time.monotonic() >= deadline:
+                    return error
 
-    with cluster.lab.temporary_fault("cut", out.availability_zone, undo=("heal", out.availability_zone)):
-        cluster.mark(f"{out.availability_zone} cut off")
-        evaluate(MOVE % ("[" + ", ".join(f"'rabbit@{node.name}'" for node in others) + "]"))
-        wait("true", NOTICED_SECONDS)
-        cluster.mark("messages are kept for consumers that are gone")
-        wait("false", KEPT_LIMIT)
-        cluster.mark("they are delivered again")
-    cluster.mark(f"{out.availability_zone} healed")
+    move = MOVE % ("[" + ", ".join(f"'rabbit@{node.name}'" for node in others) + "]")
+    for _attempt in range(ATTEMPTS):
+        with cluster.lab.temporary_fault("cut", out.availability_zone, undo=("heal", out.availability_zone)):
+            cluster.mark(f"{out.availability_zone} cut off")
+            if not (missed := evaluate(move) or evaluate(KEPT % "true", NOTICED_SECONDS)):
+                cluster.mark("messages are kept for consumers that are gone")
+                if evaluate(KEPT % "false", KEPT_LIMIT):
+                    raise OperationError(
+                        f"the messages were still kept after {KEPT_LIMIT:.0f} s", "See the agents' logs."
+                    )
+                cluster.mark("they are delivered again")
+        cluster.mark(f"{out.availability_zone} healed")
+        if not missed:
+            return
+        cluster.wait_healthy(300, ignored=["leaders"])
+    raise OperationError(f"{ATTEMPTS} attempts did not provoke the defect: {missed}", "Run the drill again.")
 
 
 def freeze(seconds: float) -> Fault:
