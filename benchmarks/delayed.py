@@ -31,7 +31,7 @@ from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.settings.load import load_environment
 
 HEALTHY_SECONDS = 300.0
-"""Until a cluster is healthy again after a power cut."""
+"""How long a cluster may take to become healthy after a power cut."""
 
 COUNTERS = "cat /proc/$(pgrep -o beam.smp)/io"
 
@@ -83,7 +83,7 @@ class Benchmark:
         return total
 
     def lateness(self) -> None:
-        """At a steady rate, and when many are due at once."""
+        """Measures lateness at a steady rate, and when many messages are due at once."""
         for name, seconds, delays, goal in (("without a delay", 15, 0.0, ""), ("with one", 60, 30.0, "20 / 250 ms")):
             load = Load(f"benchmark-steady-{seconds}", self._count(1000 * seconds), (0.0, delays), rate=1000)
             steady = self._run(load)

@@ -33,7 +33,7 @@ OVERLOAD = 1.5
 DAY_MS = 86_400_000
 
 CALM_SECONDS = 60.0
-"""Until the plugin has compacted an idle queue's log."""
+"""How long the plugin may take to compact an idle queue's log."""
 
 SEGMENTS = "du -cb $(grep -l backlog_amq.delayed /mnt/rabbitmq/rabbitmq/*/quorum/*/*/config | xargs dirname) | tail -1"
 
@@ -104,7 +104,7 @@ class Backlog:
         self._row("MB of segments, before and after delivery", f"{sizes[0]:.0f}, {self._segment_megabytes():.0f}", "")
 
     def _topic_case(self) -> None:
-        """With a tenth of the messages. Declaring the bindings takes some of the time until they are due."""
+        """Uses a tenth of the messages. Declaring the bindings takes some of the time until they are due."""
         rates = []
         for bindings in (10, 10_000):
             load = replace(self._load(f"topic-{bindings}", 0, share=0.1), topic_bindings=bindings)

@@ -23,7 +23,7 @@ import pika
 from pika.exceptions import AMQPChannelError, AMQPError, ChannelWrongStateError, ConsumerCancelled
 
 from messaging.endpoints import Endpoints, endpoints_of
-from messaging.evidence import Hold
+from messaging.held_messages import Hold
 from messaging.message import CREATED_AT, Message
 from messaging.metrics import STALLED
 from messaging.properties import COPIED, deliver_undecodable, text
@@ -35,7 +35,7 @@ from messaging.worker import Decision, Delivery, Settlement, Worker
 log = logging.getLogger("messaging.consumer")
 
 BACKOFF = Backoff(first=0.5, most=15)
-"""Before connecting again."""
+"""The pauses between attempts to connect."""
 STABLE_SECONDS = 30
 """After a connection that lasted this long, the pauses start at the shortest again."""
 BLOCKED_SECONDS = 60
@@ -150,7 +150,7 @@ class Pool:
 
     def __init__(self, size: int, name: str) -> None:
         self.connected_at = time.monotonic()
-        """When there was a connection last."""
+        """When the consumer was last connected."""
         self.held_since = math.inf
         """When the oldest message that is held first failed."""
         self.stuck_since = math.inf
@@ -159,7 +159,7 @@ class Pool:
         self.size = size
         self._name = name
         self._began: dict[int, float] = {}
-        """When each thread that is at work began with its task."""
+        """When each busy thread began its task."""
         self._tasks: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         for _ in range(size):
             threading.Thread(target=self._run, name=name, daemon=True).start()
@@ -222,7 +222,7 @@ class Session:
         deliver_undecodable(self._channel)
 
     def serve(self, prefetch: int, grace_seconds: float, is_outdated: Callable[[], bool] = lambda: False) -> None:
-        """Until `stop` or a new login. Raises what pika raises when the connection, or the queue, is lost."""
+        """Consumes until `stop` or a new login. Raises what pika raises when the connection, or the queue, is lost."""
         try:
             self._channel.add_on_cancel_callback(self._on_cancel)
             self._channel._impl.add_on_close_callback(self._on_channel_closed)  # BlockingChannel has no such method

@@ -122,7 +122,7 @@ def is_infrastructure(error: BaseException) -> bool:
 
 
 def is_inconclusive(error: BaseException) -> bool:
-    """Whether both a bad message and a faulty environment cause this error. `evidence.py` decides which it was."""
+    """Whether both a bad message and a faulty environment cause this error. `held_messages.py` decides which it was."""
     if isinstance(error, (InconclusiveError, *NO_ANSWER)) or getattr(error, "is_inconclusive", False):
         return True
     if not isinstance(error, ClientError):

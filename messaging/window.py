@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from messaging.evidence import Hold
+from messaging.held_messages import Hold
 from messaging.worker import Delivery
 
 MAX_HELD = 1000
@@ -33,7 +33,7 @@ class Window:
         self._concurrency = concurrency
         self._entries: dict[int, _Entry] = {}
         self._counts: Counter[str] = Counter()
-        """Of entries, by consumer tag."""
+        """The number of entries for each consumer tag."""
         self._waiting: set[int] = set()
         self._held: dict[int, _Entry] = {}
         """Those that were held at least once, also during their next attempt."""

@@ -15,7 +15,7 @@ from typing import Any
 
 from messaging.delayed_retries import DelayedRetries, restored
 from messaging.errors import RejectedError, UnavailableError
-from messaging.evidence import Evidence, Hold
+from messaging.held_messages import Evidence, Hold
 from messaging.inbox import Outcome
 from messaging.message import Identify, Message, id_from_property, identified
 from messaging.metrics import DEAD_LETTERED, LoggedMetrics, Metrics
@@ -33,11 +33,14 @@ class Settlement(Enum):
     """How a delivery ends."""
 
     ACKNOWLEDGE = "acknowledge"
-    """It has taken effect, or stands in the dead letters."""
+    """The message has taken effect, or has been dead-lettered."""
     TRY_AGAIN = "try again"
-    """It failed: back to the queue, and counted. (basic.reject; since RabbitMQ 4.3 basic.nack is not counted.)"""
+    """The handler failed. The message is requeued, and the attempt counts.
+
+    (basic.reject; since RabbitMQ 4.3 basic.nack is not counted.)
+    """
     GIVE_BACK = "give back"
-    """It was not tried to the end: back to the queue. (basic.nack)"""
+    """The attempt did not finish. The message is requeued. (basic.nack)"""
     HOLD = "hold"
     """It stays unacknowledged, and is handled again when its `hold` is due. Only for deliveries that have one."""
 
@@ -177,7 +180,7 @@ class Worker:
         """What to do with a delivery, once its effect is safe.
 
         During an outage the delivery is held and tried again: that is not the message's fault, so nothing is counted.
-        After an inconclusive error it is held too, until other messages show who is at fault: see `evidence.py`.
+        After an inconclusive error it is held too, until other messages show who is at fault: see `held_messages.py`.
         """
         delivery = replace(delivery, message=restored(delivery.message))
         hold = delivery.hold or Hold()

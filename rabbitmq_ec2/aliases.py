@@ -24,6 +24,7 @@ MOVED = {
     "cluster.whole": "cluster.health",
     "constructs.backup_staging_function": "custom_resources.backup_staging",
     "constructs.measures": "constructs.metrics",
+    "constructs.queue_alarms": "constructs.team_alarms",
     "constructs.throughput_guard_function": "custom_resources.throughput_guard",
     "constructs.updates": "constructs.template_changes",
     "lab.apt": "lab.images.apt",

@@ -90,7 +90,7 @@ class Client:
         self._call((50, 10), _RESERVED + _short(name) + b"\2" + _table(arguments), (50, 11))
 
     def delete_queue(self, name: str) -> None:
-        """It need not exist."""
+        """Deletes the queue if it exists."""
         self._call((50, 40), _RESERVED + _short(name) + b"\0", (50, 41))
 
     def declare_exchange(self, name: str, kind: str, arguments: Table) -> None:

@@ -18,7 +18,10 @@ from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.node_table import Item, Table, record
 
 MANAGED = "managed:"
-"""With the cluster's name, the tag of every declared user. Unlike the ledger, it stays with the broker's data."""
+"""This prefix and the cluster's name form the tag of every declared user.
+
+Unlike the ledger, it stays with the broker's data.
+"""
 
 DOCUMENT = "declarations/document"
 REQUEST = "declarations/request"
@@ -49,7 +52,7 @@ class VirtualHost:
     max_retained_messages: int | None = field(default=None, repr=False)
     max_retained_bytes: int | None = field(default=None, repr=False)
     delivery_limits: Mapping[str, int] = field(default_factory=dict, repr=False)
-    """By queue name or wildcard; -1 is no limit."""
+    """The delivery limit for each queue name or wildcard; -1 means no limit."""
 
 
 @dataclass(frozen=True)
@@ -105,7 +108,7 @@ class Revision:
     id: str
     declared: Declarations
     secret_versions: Mapping[str, str]
-    """By user, the versions that this deployment stored. A read of AWSCURRENT may not return them yet."""
+    """The version of each user's secret that this deployment stored. A read of AWSCURRENT may not return them yet."""
 
 
 class DeclarationStore:

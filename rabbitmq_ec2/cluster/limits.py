@@ -95,7 +95,7 @@ Policy = Mapping[str, Any]
 """`pattern`, `apply-to`, `priority` and `definition`, as the management API takes them."""
 
 Policies = Mapping[tuple[str, str], Policy]
-"""By virtual host and name."""
+"""Policies, keyed by virtual host and policy name."""
 
 
 def operator_policies(queues: Queues) -> dict[str, Policy]:

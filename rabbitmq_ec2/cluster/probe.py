@@ -11,12 +11,12 @@ from rabbitmq_ec2.cluster.amqp import Client, Endpoint, Table
 from rabbitmq_ec2.cluster.errors import Unreachable
 
 FUNCTIONS = ("logins", "declarations", "confirms", "deliveries", "dead-lettering", "delayed delivery")
-"""In the order of the checks. Each needs those before it."""
+"""The functions that the probe checks, in order. Each needs those before it."""
 
 LOGINS, DECLARATIONS, CONFIRMS, DELIVERIES, DEAD_LETTERING, DELAYED_DELIVERY = FUNCTIONS
 
 STEP_SECONDS = 20.0
-"""For each answer. A saturated cluster that still serves can take 11 s to confirm."""
+"""How long the probe waits for each answer. A saturated cluster that still serves can take 11 s to confirm."""
 
 DELAY_SECONDS = 0.5
 

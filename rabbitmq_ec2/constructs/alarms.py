@@ -19,7 +19,7 @@ from rabbitmq_ec2.constructs.throughput_guard import ThroughputGuard
 from rabbitmq_ec2.settings.environment import Environment
 
 THROUGHPUT_PERCENT = 80
-"""Of the permitted throughput. Above it, writes queue up, publishers wait and the management UI hangs."""
+"""A percentage of the permitted throughput. Above it, writes queue up, publishers wait and the management UI hangs."""
 
 IO_LIMIT_PERCENT = 80
 """Of what a general purpose file system does in operations, whatever its throughput."""
@@ -38,13 +38,19 @@ FULL_PERCENT = 80
 """Of a queue's cap, of the file handles, of the local disk: time is left to do something."""
 
 VOLUME_FULL_PERCENT = 98
-"""Of the space above RabbitMQ's free disk limit. Publishers are blocked at 100%, and the value then hovers there."""
+"""A percentage of the space above RabbitMQ's free disk limit.
+
+Publishers are blocked at 100%, and the value then hovers there.
+"""
 
 DELAYED_LATE_SECONDS = 60
 """After the loss of a node delayed messages have come 30 s late at most."""
 
 LEADER_CHANGE_MINUTES = 2
-"""Only a queue's leader reports it. A sample during a leader change reads 0, which must not clear an alarm."""
+"""Only a queue's leader reports the queue's metrics.
+
+A sample during a leader change reads 0, which must not clear an alarm.
+"""
 
 RESTART_MINUTES = 2
 """A restart of the broker or the agent leaves a gap in their results, which must not clear an alarm."""
@@ -56,7 +62,7 @@ LOCK_HOURS = 2
 """Twice what a deployment allows for the replacement of one node."""
 
 MEMORY_PERCENT = 90
-"""Of the high watermark. At 100 % all publishers are blocked."""
+"""A percentage of the memory high watermark. At 100 % all publishers are blocked."""
 
 COMPARISONS = {
     "<": cloudwatch.ComparisonOperator.LESS_THAN_THRESHOLD,

@@ -98,13 +98,16 @@ def backup_bucket(part: ClusterPart) -> s3.Bucket:
 
 
 def staging_bucket(part: ClusterPart) -> s3.Bucket:
-    """It holds only copies, so it is never retained. Without a daily plan it empties itself."""
+    """The staging bucket holds only copies, so it is never retained. Without a daily plan it empties itself."""
     rule = _rule(STAGED_DAYS, current_days=None if part.environment_model.storage.backups else STAGED_DAYS)
     return _bucket(part, "StagedBackups", cdk.RemovalPolicy.DESTROY, [rule])
 
 
 def restore_bucket(part: ClusterPart) -> s3.Bucket:
-    """With a role that restores into it. Every cluster has both: the recovery point may be another deployment's."""
+    """Creates the restore bucket and a role that restores into it.
+
+    Every cluster has both: the recovery point may be another deployment's.
+    """
     environment = part.environment_model
     bucket = _bucket(part, "RestoredBackups", cdk.RemovalPolicy.DESTROY, [_rule(1, current_days=RESTORED_DAYS)])
     key_actions = ("kms:Decrypt", "kms:DescribeKey", "kms:GenerateDataKey")

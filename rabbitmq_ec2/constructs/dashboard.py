@@ -10,7 +10,7 @@ from rabbitmq_ec2.constructs.metrics import Measures
 from rabbitmq_ec2.settings.environment import Environment
 
 WIDTH, HEIGHT = 6, 4
-"""Of a graph, in CloudWatch's units: 24 fill the width. Four rows fit on a screen."""
+"""The size of a graph in CloudWatch's grid units, of which 24 fill the width. Four rows fit on a screen."""
 
 Row = tuple[str, Sequence[cloudwatch.IWidget]]
 

@@ -65,7 +65,7 @@ class LoadBalancers(ClusterPart):
         self.management_load_balancer = self._management()
         amqp_name, management_name = self._names()
         self.endpoints: dict[str, Endpoint] = {}
-        """By protocol: the one with TLS, unless that is off."""
+        """Each protocol's endpoint: the one with TLS, unless TLS is off."""
         for protocol, listener in environment.access.listeners:
             self.endpoints[protocol.name] = endpoint = Endpoint(listener.scheme, amqp_name, listener.port)
             description = f"{protocol.title} endpoint{', with TLS' if listener.tls else ''}"

@@ -13,8 +13,8 @@ from rabbitmq_ec2.constructs.dashboard import dashboard
 from rabbitmq_ec2.constructs.load_balancers import LoadBalancers
 from rabbitmq_ec2.constructs.metrics import Measures
 from rabbitmq_ec2.constructs.part import ClusterPart
-from rabbitmq_ec2.constructs.queue_alarms import queue_alarms
 from rabbitmq_ec2.constructs.storage import Storage
+from rabbitmq_ec2.constructs.team_alarms import queue_alarms
 from rabbitmq_ec2.constructs.throughput_guard import ThroughputGuard
 from rabbitmq_ec2.settings.environment import Environment
 

@@ -18,7 +18,7 @@ from rabbitmq_ec2.custom_resources.volume_check import volume_tags
 from rabbitmq_ec2.settings.ebs import Ebs
 
 _KEY_ACTIONS = ("Decrypt", "DescribeKey", "GenerateDataKeyWithoutPlaintext", "ReEncryptFrom", "ReEncryptTo")
-"""With CreateGrant: https://docs.aws.amazon.com/ebs/latest/userguide/ebs-encryption-requirements.html"""
+"""EBS needs these and CreateGrant: https://docs.aws.amazon.com/ebs/latest/userguide/ebs-encryption-requirements.html"""
 
 _FOR_AWS = {"Bool": {"kms:GrantIsForAWSResource": "true"}}
 
@@ -101,7 +101,10 @@ class Volumes(NodeStorage):
         ]
 
     def _copy_access(self) -> list[iam.PolicyStatement]:
-        """As in AWSBackupServiceRolePolicyForBackup. EC2 re-encrypts a copy in the destination's Region."""
+        """The permissions to copy snapshots, as in AWSBackupServiceRolePolicyForBackup.
+
+        EC2 re-encrypts a copy in the destination's Region.
+        """
         keys = [*self._keys, self._vault_keys]
         return [
             iam.PolicyStatement(

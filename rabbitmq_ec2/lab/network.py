@@ -38,7 +38,10 @@ class Subnet:
 
     @property
     def bridge(self) -> str:
-        """Its bridge. Interface names have 15 characters at most, so it is the network's address in hexadecimal."""
+        """The name of the subnet's Linux bridge.
+
+        Interface names have 15 characters at most, so it is the network's address in hexadecimal.
+        """
         return bridge_of(self.cidr)
 
 

@@ -81,7 +81,10 @@ class Instance(Section):
 
     @property
     def image_id(self) -> str:
-        """For the launch template. EC2 resolves `resolve:ssm:` at launch, so a new AMI never changes the template."""
+        """The image ID for the launch template.
+
+        EC2 resolves `resolve:ssm:` at launch, so a new AMI never changes the template.
+        """
         return self.ami or f"resolve:ssm:{LATEST_AMI_PARAMETER.format(architecture=self.architecture)}"
 
     @property

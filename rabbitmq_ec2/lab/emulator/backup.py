@@ -61,11 +61,11 @@ class RecoveryPoint:
     created: datetime
     expires: datetime
     region: str = ""
-    """Where it was taken. A copy keeps it."""
+    """The Region in which the backup was taken. A copy keeps it."""
     described: dict[str, Any] = field(default_factory=dict)
     """Further fields of its listing."""
     role: str = ""
-    """Of the job that created it."""
+    """The IAM role of the job that created the recovery point."""
 
 
 def _points(region: str, vault: str) -> dict[str, RecoveryPoint]:
@@ -114,7 +114,7 @@ class Selection(Plan, CloudFormationModel):
 
 
 def recovery_points(region: str) -> dict[str, RecoveryPoint]:
-    """Of all vaults, by ARN."""
+    """The recovery points of all vaults, by ARN."""
     return {arn: point for points in store(region, "points").values() for arn, point in points.items()}
 
 

@@ -117,7 +117,7 @@ class Emulator:
             return [machine for machine in found if machine is not None]
 
     def machine(self, instance_id: str) -> Machine | None:
-        """One of them."""
+        """One of the instances."""
         with self._lock:
             instance = self._ec2.get_instance_by_id(instance_id)
             return self._machine(instance) if instance is not None else None
@@ -189,7 +189,7 @@ class Emulator:
             return elb.balancers(self._elb, certificate), elb.target_groups(self._elb)
 
     def zones_in_dns(self, zones_out: Collection[str]) -> dict[str, list[str]]:
-        """By load balancer, the zones that DNS would return."""
+        """The zones that DNS would return for each load balancer."""
         with self._lock:
             return elb.zones_in_dns(self._elb, zones_out)
 

@@ -26,10 +26,13 @@ from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.services import BOOT, RABBITMQ
 
 LOCK_LIMIT_SECONDS = 3300.0
-"""As long as a deployment waits for one node's replacement."""
+"""A node waits as long for the lock as a deployment waits for one node's replacement."""
 
 TAKEOVER_LIMIT_SECONDS = 1800.0
-"""For peers whose probe fails. It is part of the wait for the lock, which such a peer needs for its own replacement."""
+"""How long a drain waits for peers whose probe fails.
+
+It is part of the wait for the lock, which such a peer needs for its own replacement.
+"""
 
 QUORUM_LIMIT_SECONDS = 1800.0
 
@@ -38,7 +41,7 @@ TARGETS_LIMIT_SECONDS = 600.0
 
 
 class Departure:
-    """One departure.
+    """One node's departure from the cluster.
 
     Auto Scaling takes an instance out of its target groups first of all. When it ends all three at once, those that
     wait for their turn go back: else no client would find a node until the first successor serves.

@@ -23,7 +23,10 @@ from rabbitmq_ec2.node.leaders import transfer_leaders
 POLL_SECONDS = 5.0
 
 TRANSFERRED_SECONDS = 120.0
-"""For which a leader transfer counts. Under traffic the check after it takes several polls, but new leaders gather."""
+"""How long a leader transfer remains valid.
+
+Under traffic the check after it takes several polls, but new leaders gather.
+"""
 
 ISOLATED_SECONDS = 60.0
 """Far longer than the load balancers take to notice that it is the peers that have failed."""

@@ -15,7 +15,7 @@ from rabbitmq_ec2.node.logs.batch import BYTES_BESIDE_TEXT
 from rabbitmq_ec2.node.logs.journal_lines import Line
 
 HOURLY_BYTES = 20_000_000
-"""Of each allowance. It holds the logins of about 8 new connections a second."""
+"""The bytes that each allowance may ship in an hour. It holds the logins of about 8 new connections a second."""
 
 RESERVE_BYTES = 50_000
 """Per minute, so that a flood of ever new lines cannot use it up for the rest of the hour."""

@@ -29,7 +29,7 @@ class Line:
     """One line of the journal, as CloudWatch Logs is to have it."""
 
     cursor: str
-    """Its place in the journal."""
+    """The line's position in the journal."""
     boot: str
     """The kernel's id of the boot that it was written in."""
     timestamp: int

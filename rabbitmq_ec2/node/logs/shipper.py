@@ -52,7 +52,10 @@ class Source(Protocol):
 
 
 class Shipper:
-    """One host's way to its log group. `stream` begins the names of its log streams, which end with the boot's id."""
+    """Sends one host's logs to its log group.
+
+    `stream` begins the names of its log streams, which end with the boot's id.
+    """
 
     def __init__(
         self,

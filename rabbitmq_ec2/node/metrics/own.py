@@ -76,7 +76,7 @@ class OwnMetrics:
         }
 
     def _rates(self, found: Mapping[str, float]) -> Values:
-        """Since the last time. Counters begin at 0 with each run of the broker."""
+        """The rates since the previous call. Counters begin at 0 with each run of the broker."""
         now, counted = self._host.clock.monotonic(), {name: found[counter] for name, counter in RATES.items()}
         before, seconds = self._counted, now - self._counted_at
         self._counted_at, self._counted = now, counted

@@ -31,7 +31,7 @@ class QueueSize:
     messages: float = 0
     """Ready and unacknowledged ones."""
     size: float = 0
-    """Of these messages, in bytes."""
+    """The size of the messages, in bytes."""
     consumers: float = 0
     is_stream: bool = False
     """Always False with RabbitMQ 4.0, which does not report the type."""

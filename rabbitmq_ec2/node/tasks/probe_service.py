@@ -20,10 +20,16 @@ from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.services import RABBITMQ
 
 PAUSE_SECONDS = 45.0
-"""After a pass. With two timeouts and the next health report, a fault reaches `status` within two minutes."""
+"""The pause after a probe that passed.
+
+With two timeouts and the next health report, a fault reaches `status` within two minutes.
+"""
 
 LASTING_SECONDS = 40.0
-"""For which checks must keep failing. It outlasts the elections after a node loss, and takes at least two checks."""
+"""How long checks must keep failing before they are reported.
+
+It outlasts the elections after a node loss, and takes at least two checks.
+"""
 
 SATURATED_RUN_QUEUE = 4
 """Erlang processes that wait for each CPU. An idle broker has none, and one with 100 saturated queues 20 to 50."""

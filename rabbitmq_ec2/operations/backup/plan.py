@@ -43,7 +43,7 @@ class Plan:
     definitions_from: Backup
     create: Definitions
     left_out: list[str]
-    """Not asked for, or never restored."""
+    """What was not requested, or is never restored."""
     incomplete: list[str]
     """Asked for, and will not come back."""
     replay: Replay | None = None

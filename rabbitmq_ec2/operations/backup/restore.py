@@ -16,7 +16,7 @@ Say = Callable[[str], None]
 
 @dataclass
 class Result:
-    """Each line names an object."""
+    """The outcome of a restore. Each line names an object."""
 
     refused: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)

@@ -21,7 +21,7 @@ FILE_SYSTEM_SHARE = 0.9
 
 
 def needed_bytes(replay: Replay) -> int:
-    """On each node. A classic queue is on only one, but it may be any."""
+    """The bytes that the restore needs on each node. A classic queue is on only one, but it may be any."""
     counts = {job.source: left for job, left in replay.jobs}
     size = replay.backup.message_bytes(counts) + ENTRY_BYTES * sum(counts.values())
     return size + min(size, LOG_BYTES)

@@ -31,7 +31,7 @@ _SMALL_READ, _LARGE_READ = 256 * 1024, 8 * 1024**2
 
 
 def timestamp(time: datetime) -> str:
-    """As `--at` takes it."""
+    """The backup's time, in the format that `--at` takes."""
     return f"{time:%Y-%m-%dT%H:%M:%SZ}"
 
 
@@ -52,7 +52,7 @@ class Backup:
 
     @cached_property
     def time(self) -> datetime:
-        """When it began. A restore by AWS Backup keeps an object's metadata, but not its modification time."""
+        """When the backup began. A restore by AWS Backup keeps an object's metadata, but not its modification time."""
         started = self._s3.head_object(**self.location)["Metadata"].get("started")
         return datetime.fromisoformat(started) if started else self._modified
 
@@ -63,7 +63,7 @@ class Backup:
 
     @cached_property
     def manifest(self) -> Manifest:
-        """Its origin and message counts."""
+        """The backup's origin and message counts."""
         with self._open() as file:
             found = json.loads(file.read("manifest.json"))
             if found["format"] not in range(1, FORMAT + 1):
@@ -75,7 +75,7 @@ class Backup:
             return record(Manifest, found | {"findings": [record(Finding, one) for one in found.get("findings", ())]})
 
     def count(self, queue: Queue) -> int:
-        """Its messages in this backup."""
+        """The number of the queue's messages in this backup."""
         return self._counts.get(queue, 0)
 
     @cached_property
@@ -101,14 +101,17 @@ class Backup:
         return [mark for vhost, name, mark in self.manifest.marks if (vhost, name) == queue]
 
     def definitions(self) -> Definitions:
-        """Of all virtual hosts."""
+        """The definitions of all virtual hosts."""
         _ = self.manifest  # checks the format
         with self._open() as file:
             found = json.loads(file.read("definitions.json"))
             return {section: found[section] for section in IDENTITY}
 
     def batches(self, queues: Collection[Queue] | None = None) -> Iterator[tuple[Queue, int, bytes]]:
-        """Of all queues, or only of these. Damage may show only after the last one: call `verify` before using any."""
+        """The message batches of all queues, or only of the given ones.
+
+        Damage may show only after the last one: call `verify` before using any.
+        """
         chosen = set(self.manifest.counts if queues is None else queues)
         expected = {queue: count for queue, count in self.manifest.counts.items() if queue in chosen}
         counts: Counter[Queue] = Counter()

@@ -35,10 +35,10 @@ _DELETING = {"expires", "message-ttl", "max-length", "max-length-bytes", "max-ag
 """Policy keys that can delete messages as soon as they apply."""
 
 UNFINISHED = "global-parameters/internal_unfinished_restores"
-"""In the management API: a list of Recovery, under `recoveries`. It is not exported."""
+"""The management API path that stores a list of Recovery under `recoveries`. It is not exported."""
 
 MATCH_SECONDS = 1.0
-"""For one name. A pattern that needs more is backtracking exponentially."""
+"""The time limit for matching one name. A pattern that needs more is backtracking exponentially."""
 
 
 def named(*parts: str) -> str:
@@ -48,7 +48,7 @@ def named(*parts: str) -> str:
 
 @dataclass
 class Difference:
-    """Between a backup and the cluster. Each line names an object, and says why it is not restored."""
+    """A difference between a backup and the cluster. Each line names an object, and says why it is not restored."""
 
     create: Definitions = field(default_factory=lambda: {section: [] for section in IDENTITY})
     left_out: list[str] = field(default_factory=list)
@@ -64,9 +64,9 @@ class Recovery:
     vhost: str | None
     cluster_id: str
     time: str
-    """Of its backup."""
+    """The time of the backup that is being restored."""
     at: str
-    """As the operator gave it, or empty."""
+    """The operator's `--at`, or empty."""
 
 
 class Target:
@@ -91,7 +91,7 @@ class Target:
         self._filled = cache(lambda vhost: filled_queues(broker, vhost))
 
     def vhost(self, name: str) -> Item | None:
-        """Its definition, if it exists."""
+        """The virtual host's definition, if it exists."""
         return self._live.find("vhosts", {"name": name})
 
     def queue(self, queue: Queue) -> QueueState | str | None:
@@ -103,7 +103,10 @@ class Target:
             return str(error)
 
     def was_restored(self, vhost: str | None) -> bool:
-        """From another cluster. The record outlives the virtual host. None asks about the whole cluster."""
+        """Whether this cluster was restored from another one.
+
+        The record outlives the virtual host. None asks about the whole cluster.
+        """
         return bool(self._restored["all"] or vhost in self._restored["vhosts"])
 
     def unfinished(self, vhost: str | None) -> list[Recovery]:

@@ -18,9 +18,9 @@ PROJECT = Path.cwd()
 """The user's project, with cdk.json and environments/. As for the CDK CLI, it is the working directory."""
 
 BOOTSTRAP_QUALIFIER = "hnb659fds"
-"""In all names of the CDK's default bootstrap stack."""
+"""The qualifier in all names of the CDK's default bootstrap stack."""
 BOOTSTRAP_PARAMETER = f"/cdk-bootstrap/{BOOTSTRAP_QUALIFIER}/version"
-"""Where that stack records its version."""
+"""The SSM parameter in which the bootstrap stack records its version."""
 
 _FAILURE = re.compile(r"_FAILED|FAILURE signal|❌|[Ee]rror\b")
 _SHOWN_LINES = 30

@@ -113,7 +113,7 @@ class Draft:
             self._vhosts[policy["vhost"]].setdefault("policies", {})[policy["name"]] = drafted
 
     def _team_policies(self) -> list[Policy]:
-        """Of a cluster of this project, unchanged."""
+        """The teams' policies of a cluster of this project, unchanged."""
         found = []
         for policy in self._definitions["policies"]:
             name, vhost = policy["name"], policy["vhost"]

@@ -63,7 +63,7 @@ class WatchedCluster:
         self.marks: list[Mark] = []
         self.samples: list[Sample] = []
         self.first_seen: dict[str, float] = {}
-        """When each instance was, by instance id."""
+        """When each instance was first seen, by instance ID."""
         self.alarms: dict[str, float] = {}
         """When each alarm was first seen in effect, by its name without the cluster's."""
         self.failed_probes: dict[str, str] = {}

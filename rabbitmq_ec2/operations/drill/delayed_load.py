@@ -42,7 +42,7 @@ class Load:
     size: int = 200
     window: int = 2000
     due: tuple[float, float] | None = None
-    """Between these times, instead of after a delay."""
+    """If set, the messages come due between these times instead of after a delay."""
     patience: float = 120.0
     """Seconds after the last is due, within which it must have come."""
     ordered: bool = False
@@ -61,7 +61,7 @@ class Load:
 
     @property
     def queues(self) -> list[str]:
-        """Their names."""
+        """The names of the destination queues."""
         return [f"{self.name}-{number}" for number in range(self.destinations)]
 
     @property
@@ -70,7 +70,7 @@ class Load:
         return [f"eu.device.{number}.on" for number in range(max(self.destinations, self.exchanges))]
 
     def delay_ms(self, number: int, now: float) -> int:
-        """Of one message. One that is published after its time still passes the delay queue."""
+        """The delay of one message. One that is published after its time still passes the delay queue."""
         least, most = (self.due[0] - now, self.due[1] - now) if self.due else self.delays
         share = number / self.count if self.ordered else random.random()  # noqa: S311
         return max(int(self.delayed), int(1000 * (least + share * (most - least))))
@@ -93,7 +93,7 @@ class Result:
     late: list[float] = field(default_factory=list)
     """Seconds, sorted; of first deliveries."""
     arrived_seconds: float = 0.0
-    """Between the first and the last."""
+    """The time between the first arrival and the last."""
     longest_gap: float = 0.0
     """Seconds between two arrivals."""
 

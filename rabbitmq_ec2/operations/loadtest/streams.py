@@ -58,7 +58,7 @@ def address(deployment: Deployment, plan: Plan) -> Address:
 
 @contextmanager
 def stream_target(deployment: Deployment, plan: Plan, say: Callable[[str], None]) -> Iterator[Target]:
-    """As `broker.target`."""
+    """Does for streams what `broker.target` does for queues."""
     where = address(deployment, plan)
     _remove_abandoned(deployment, say)
     with streams_at(where, plan, declarations(deployment.environment).queues.stream_bytes, say) as made:

@@ -38,7 +38,7 @@ AT_ONCE = 8
 """Changes on their way. A queue with three members takes tens of milliseconds, on a busy cluster a second."""
 
 LIMIT_SECONDS = 30.0
-"""For one change."""
+"""The time limit for one change."""
 
 RETYPED = "Routes the same, but an application may be unable to unbind it, because AMQP types are not copied"
 
@@ -52,7 +52,7 @@ _OUR_CAPS = frozenset(limits.operator_policies(Queues(0, 0, 0, 0)))
 
 @dataclass(frozen=True)
 class Item:
-    """One thing of a topology. `content` is what two clusters are compared by."""
+    """One object of a topology. `content` is what two clusters are compared by."""
 
     kind: Literal["virtual host", "limit", "user", "permission", "exchange", "queue", "binding", "policy"]
     vhost: str

@@ -42,5 +42,5 @@ def spread(counts: Mapping[str, int]) -> int:
 
 
 def describe(counts: Mapping[str, int]) -> str:
-    """For people."""
+    """Describes the connections as text."""
     return ", ".join(f"{count} on {member.removeprefix('rabbit@')}" for member, count in sorted(counts.items()))

@@ -12,13 +12,19 @@ DEAD_LETTERS_IN_FLIGHT = 32
 """A queue forwards this many at once (`dead_letter_worker_consumer_prefetch`). As many unroutable ones stop it."""
 
 DEAD_LETTER_SHARE = 0.5
-"""Of a queue's limit. Waiting dead letters count toward it, so a few can fill a small queue."""
+"""The share of a dead-letter queue's limit at which `status` warns.
+
+Waiting dead letters count toward it, so a few can fill a small queue.
+"""
 
 REDELIVERY_SHARE = 0.9
-"""Of a queue's deliveries. Above it, consumers mostly get messages that they have returned before."""
+"""The share of redeliveries among a queue's deliveries at which `status` warns.
+
+Above it, consumers mostly get messages that they have returned before.
+"""
 
 STALL_SECONDS = 120
-"""Without an acknowledgment: four of the brokers' statistics intervals."""
+"""How long a queue may go without an acknowledgment: four of the brokers' statistics intervals."""
 
 _COLUMNS = (
     "vhost,name,type,durable,exclusive,auto_delete,arguments,policy,effective_policy_definition,"

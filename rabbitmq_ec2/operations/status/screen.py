@@ -48,7 +48,7 @@ def summary(deployment: Deployment, nodes: Sequence[Node]) -> dict[str, Any]:
 
 
 def _administrator(deployment: Deployment) -> str:
-    """Its name, which changes with every rotation."""
+    """The administrator's user name, which changes with every rotation."""
     try:
         return deployment.credentials("administrator").username
     except OperationError:  # somebody who may look at the cluster, and not at its secrets

@@ -76,7 +76,7 @@ class BrokerView:
 
 @dataclass(frozen=True)
 class Survey:
-    """One look at everything. What could not be asked is None, and `findings` says why."""
+    """The state of the whole cluster at one moment. What could not be asked is None, and `findings` says why."""
 
     environment: str
     cluster: str
@@ -93,7 +93,7 @@ class Survey:
     """Why something could not be asked."""
     backups: dict[str, State] = field(default_factory=dict)
     backs_up_messages: bool = True
-    """On a schedule. Otherwise no later backup would clear a failure."""
+    """Whether messages are backed up on a schedule. Otherwise no later backup would clear a failure."""
 
     def longest_queues(self) -> list[tuple[str, str, int]]:
         """Virtual host, name and messages of the longest queues that are not empty, as the nodes saw them last."""
@@ -221,7 +221,7 @@ class Survey:
         return []
 
     def as_dict(self) -> dict[str, Any]:
-        """For `--json`."""
+        """The survey as `--json` prints it."""
         document = asdict(self) | {
             "at": self.at.isoformat(timespec="seconds"),
             "nodes": [node.as_dict() for node in self.nodes],

@@ -16,7 +16,7 @@ DISK_FREE_LIMIT = 5 * 10**9
 """Bytes, as in userdata/rabbitmq/rabbitmq.conf."""
 
 OPEN_FILES = 65_536
-"""As in userdata/systemd/rabbitmq-server.conf."""
+"""The broker's limit on open files, as in userdata/systemd/rabbitmq-server.conf."""
 
 STREAM_OVERSHOOT, BUDGET_OVERSHOOT = 1.5, 2
 """Multiples of its limit that a stream (docs/queues.md) and a team with a budget (docs/teams.md) can hold."""

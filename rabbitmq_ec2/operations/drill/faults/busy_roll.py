@@ -38,12 +38,12 @@ _ELECTED = re.compile(r"queue '(loadtest-[^']+)'.* -> leader in term")
 
 @dataclass
 class Drain:
-    """One node's, from the request until the node is released. Times are seconds since the epoch."""
+    """One node's drain, from the request until the node is released. Times are seconds since the epoch."""
 
     began: float
     ended: float = float("inf")
     new_leaders: Counter[str] = field(default_factory=Counter)
-    """How often each queue elected one meanwhile."""
+    """How often each queue elected a leader during the drain."""
 
 
 def drains(lines: Iterable[logs.Line]) -> list[Drain]:

@@ -14,7 +14,7 @@ NAME = "drill-backlog"
 COUNT, SAMPLE = 100_000, 20_000
 
 LATE_SECONDS = 1.0
-"""That 99% of the messages must not exceed."""
+"""The lateness that 99% of the messages must not exceed."""
 
 
 def delayed_backlog(cluster: WatchedCluster, _: Options) -> None:

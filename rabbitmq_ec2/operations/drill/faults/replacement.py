@@ -8,7 +8,7 @@ from rabbitmq_ec2.operations.drill.faults.loss import chosen_nodes
 from rabbitmq_ec2.operations.errors import OperationError
 
 SLOW_SECONDS = 150.0
-"""For which a slow replacement stays away. The agent needs about a minute to bring a stopped broker back."""
+"""How long a slow replacement stays away. The agent needs about a minute to bring a stopped broker back."""
 
 
 def roll(cluster: WatchedCluster, _: Options) -> None:

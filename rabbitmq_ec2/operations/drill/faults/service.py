@@ -13,7 +13,7 @@ from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.status.survey import Survey, survey
 
 STATUS_SECONDS, ALARM_SECONDS = 120.0, 600.0
-"""Within which a fault must be reported."""
+"""How soon `status` and the alarm must report a fault."""
 
 POLL_SECONDS = 5.0
 
@@ -66,7 +66,10 @@ BREAKAGES: Mapping[str, Breakage] = {
 
 
 def break_service(count: int) -> Fault:
-    """Each function in turn, on `count` nodes. The figures are the seconds until `status` and the alarm report it."""
+    """Breaks each function in turn, on `count` nodes.
+
+    The figures are the seconds until `status` and the alarm report it.
+    """
 
     def fault(cluster: WatchedCluster, _: Options) -> None:
         with without_repairs(cluster):

@@ -3,13 +3,14 @@
 import threading
 from dataclasses import replace
 from functools import partial
+from importlib import import_module
 
 import pytest
 from botocore.exceptions import ClientError
 from sqlalchemy import text
 
 from messaging import Backoff, InconclusiveError, Outcome, Table, UnavailableError, WorkerPolicy
-from messaging.evidence import LONG_SECONDS, SHORT_SECONDS, Hold
+from messaging.held_messages import LONG_SECONDS, SHORT_SECONDS, Hold
 from messaging.testing import DeadLetterError
 from messaging.testing.dynamodb import FakeDynamoDB
 from messaging.testing.faulty_client import client_error
@@ -207,7 +208,7 @@ class Queue:
 
 @pytest.fixture
 def queue(monkeypatch):
-    monkeypatch.setattr("messaging.evidence.SHORT_SECONDS", 0.5)
+    monkeypatch.setattr("messaging.held_messages.SHORT_SECONDS", 0.5)
     monkeypatch.setattr("messaging.consumer.BACKOFF", Backoff(0.01, 0.05))
     with AmqpServer(a_broker()) as server:
         yield Queue(server)
@@ -265,3 +266,7 @@ def test_a_shorter_consumer_timeout_is_met_only_once(queue):
         queue.server.close_channels()
         eventually(lambda: len(queue.server.connections) > 4)
         assert queue.tried[-1].delivery_count == 1
+
+
+def test_the_released_import_path_gives_the_same_module():
+    assert import_module("messaging.evidence") is import_module("messaging.held_messages")
