@@ -103,6 +103,20 @@ every_timer_that_a_queue_asks_for_can_be_started_test() ->
     [?assert(erlang:cancel_timer(erlang:start_timer(After, self(), never)) > 99 * 365 * ?DAY)
      || After <- [Duration, Time - delayed_exchange_time:now()]].
 
+a_queues_setting_is_one_that_it_can_handle_test_() ->
+    Never = delayed_exchange_time:bounded(1 bsl 63),
+    [{Name, ?_assertEqual(Used, safeguard_values:setting(list_to_binary(Name), Given))}
+     || {Name, Given, Used} <- [{"message-ttl", 1 bsl 100, Never}, {"expires", 1 bsl 63, Never},
+                                {"consumer-timeout", Never + 1, Never}, {"delayed-retry-max", 1 bsl 63, Never},
+                                {"message-ttl", 0, 0}, {"expires", undefined, undefined}, {"max-length", 1 bsl 63, 1 bsl 63},
+                                {"stream-max-segment-size-bytes", 1, 1000}, {"stream-max-segment-size-bytes", 1001, 1001}]].
+
+a_delivery_time_of_never_is_bounded_and_a_near_one_is_kept_test() ->
+    Now = delayed_exchange_time:now(),
+    Bounded = fun(Time) -> safeguard_values:annotation(<<"x-opt-delivery-time">>, Time) end,
+    ?assertEqual([0, Now + ?DAY], lists:map(Bounded, [0, Now + ?DAY])),
+    ?assertEqual(100, (Bounded(1 bsl 63 - 1) - Now) div (365 * ?DAY)).
+
 a_backups_times_are_bounded_test() ->
     [?assert(message_backup_terms:bounded(Name, 1 bsl 63) < 200 * 365 * ?DAY) || Name <- [ttl, dead_letter_ttl, delayed_exchange_ttl, dt]],
     ?assertError(_, message_backup_terms:bounded(delayed_exchange_ttl, 1.0e30)).
