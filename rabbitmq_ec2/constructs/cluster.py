@@ -52,7 +52,7 @@ class RabbitMqCluster(Construct):
         instance_type: Sets `instance.type`. Default: m7i.large.
         ebs: Gives each node an EBS volume instead of EFS; `{}` uses the defaults. The kind of storage is fixed once
             deployed. See docs/storage.md.
-        protocols: Sets `access.protocols`, such as `{"mqtt": True}`. Default: only AMQP. See docs/protocols.md.
+        protocols: Sets `access.protocols`, such as `{"mqtt": True}`. Default: only AMQP. See docs/clients.md.
         certificate: Sets `certificate_arn` for both load balancers. Default: the nodes' own certificates for AMQP,
             HTTP for management.
         hosted_zone: Sets `access.private_zone`, which gets the records amqp.CLUSTER.ZONE and management.CLUSTER.ZONE.

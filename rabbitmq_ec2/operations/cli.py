@@ -52,7 +52,7 @@ def reported(command: Callable[P, None]) -> Callable[P, None]:
             raise typer.Exit(error.code) from error
         except (BotoCoreError, ClientError) as error:
             errors.print(f"error: AWS request failed: {error}")
-            errors.print("  remedy: Check your credentials, permissions (docs/permissions.md) and network.")
+            errors.print("  remedy: Check your credentials, permissions (docs/security.md) and network.")
             raise typer.Exit(ExitCode.NOT_DEPLOYED if isinstance(error, _NO_ACCESS) else ExitCode.FAILED) from error
         except KeyboardInterrupt:
             errors.print("\ninterrupted; operations already started in AWS continue")

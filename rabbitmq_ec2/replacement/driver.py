@@ -140,7 +140,7 @@ class Driver:
         except ClientError as error:
             if error_code(error) != "AccessDeniedException":
                 raise
-            self._say("without dynamodb:UpdateItem, this drain cannot be canceled: see docs/permissions.md")
+            self._say("without dynamodb:UpdateItem, this drain cannot be canceled: see docs/security.md")
         else:
             self._request = request
             held = request.read()

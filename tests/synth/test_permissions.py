@@ -326,7 +326,7 @@ COMMANDS: Mapping[str, Callable[[Deployment], object]] = {
     "`lock break`": lambda deployment: break_lock(deployment, HeldLock(Lock("node", "i-1", ""), 0, "")),
     "`artifacts mirror`": mirror_another,
 }
-"""What the rows of the table in docs/permissions.md are for."""
+"""What the rows of the table in docs/security.md are for."""
 
 
 @dataclass(frozen=True)
@@ -340,7 +340,7 @@ class Row:
 
 @pytest.fixture(scope="module")
 def rows() -> list[Row]:
-    text = (PROJECT / "docs/permissions.md").read_text()
+    text = (PROJECT / "docs/security.md").read_text().partition("## Operator permissions")[2]
     cells = [[cell.strip() for cell in line.split("|")[1:-1]] for line in text.splitlines() if line.startswith("|")]
     return [Row(purpose, re.findall(r"`(.+?)`", actions), on) for purpose, actions, on in cells[2:]]
 

@@ -170,7 +170,7 @@ def roll(deployment: Deployment, *, since: datetime, only_outdated: bool, say: S
         try:
             decision = replacer.step(leave=len(left) - 1)
         except ClientError as error:
-            raise OperationError(f"cannot replace a node: {error}", "Check docs/permissions.md.") from error
+            raise OperationError(f"cannot replace a node: {error}", "Check docs/security.md.") from error
         if decision.action == "fail":
             raise OperationError(decision.reason, "The other nodes were left alone. See `status`.", ExitCode.FAILED)
         return read_nodes(deployment) if decision.action == "done" else decision.reason

@@ -122,7 +122,7 @@ def _ask(check: Check, target: Target, findings: list[Finding]) -> None:
         for finding in check(target):
             findings.append(finding)
     except (BotoCoreError, ClientError) as error:
-        remedy = "Check your permissions (docs/permissions.md) and network."
+        remedy = "Check your permissions (docs/security.md) and network."
         findings.append(unknown(f"could not be checked: {error}", target.place, remedy))
 
 

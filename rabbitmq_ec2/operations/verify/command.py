@@ -101,7 +101,7 @@ def _findings(check: Check, result: Future[str | None], box: Sandbox) -> list[Fi
         access = "If no check can connect, check `access.amqp` and the trusted CAs (docs/security.md)."
         return [fault(f"AMQP failed: {error!r}", where, f"{remedy} {access}")]
     except (BotoCoreError, ClientError) as error:
-        return [unknown(f"could not be checked: {error}", where, "Check your permissions (docs/permissions.md).")]
+        return [unknown(f"could not be checked: {error}", where, "Check your permissions (docs/security.md).")]
     except OperationError as error:
         return [unknown(error.message, where, error.remedy)]
     return [note(remark, where, "None, if the environment is meant to be configured this way.")] if remark else []

@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
 NAME, PORT, CIDR = "settings", 4607, "10.77.0.0/16"
 PROMETHEUS = PROJECT / "tests/lab/clients/.venv/prometheus/usr/bin/prometheus"  # from `./setup.sh clients`
-BROKER, SCRAPE = re.findall(r"```yaml\n(.*?)```", (PROJECT / "docs/broker-settings.md").read_text(), re.DOTALL)
+BROKER, SCRAPE = re.findall(r"```yaml\n(.*?)```", (PROJECT / "docs/configuration.md").read_text(), re.DOTALL)
 AUDIENCE = "audience#from-a-secret"
 APP = f"""
 import json

@@ -1,4 +1,4 @@
-"""Team isolation and limits over MQTT, STOMP and the stream protocol (docs/protocols.md), on a real broker."""
+"""Team isolation and limits over MQTT, STOMP and the stream protocol (docs/clients.md), on a real broker."""
 
 import itertools
 import re

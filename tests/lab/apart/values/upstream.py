@@ -98,7 +98,7 @@ REFUSALS = (
         "Stomp12: .*content_properties_shortstr_overflow",
         r"initial call: rabbit_stomp_reader:.*content_properties_shortstr_overflow",
     ),
-    # A session that does not outlive its connection cannot subscribe with QoS 1 (docs/protocols.md).
+    # A session that does not outlive its connection cannot subscribe with QoS 1 (docs/clients.md).
     Refusal(r"mqtt\|connect\|session-expiry\|uint 0\|", "Mqtt5: reason code 0x80"),
 )
 
