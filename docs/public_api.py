@@ -60,16 +60,17 @@ PUBLIC = {
 
 INTRODUCTION = """\
 The names on this page are the public Python API, together with their arguments and those methods and attributes that
-do not begin with an underscore. **Everything else is internal** and can change in any release.
+do not begin with an underscore. **Everything else is internal**: its names and behavior can change in any release.
 
-Code that uses a release's public API keeps working with later releases. If a module has moved, its earlier import path
-gives the same module. In a checkout, that includes the top-level packages `stacks`, `settings`, `operations`, `lab` and
-`node` of releases 0.1 and 0.2. The exceptions are from release 0.1: `Machine` and `Drill` have other fields, `Finding`
-has another constructor, and the SSM parameter `federation-secret-arn` is gone with the user that it described.
+Code that uses a release's public API keeps working with later releases. If a module of `rabbitmq_ec2` has moved, even
+an internal one, its earlier import path gives the same module. In a checkout, that includes the top-level packages
+`stacks`, `settings`, `operations`, `lab` and `node` of releases 0.1 and 0.2. The exceptions are from release 0.1:
+`Machine` and `Drill` have other fields, `Finding` has another constructor, and the SSM parameter
+`federation-secret-arn` is gone with the user that it described.
 
 `make test` compares this version with every release. It also compares the [commands and flags](cli.md), the make
 targets, the [keys of environment files](configuration.md), and the names of SSM parameters, metrics and alarms.
-The [upgrade notes](../upgrades.md#this-project) list changes in behavior. For usage, see the
+The [changelog](../../CHANGELOG.md) lists changes in behavior. For usage, see the
 [construct reference](construct.md) and the [messaging guide](../messaging.md)."""
 
 

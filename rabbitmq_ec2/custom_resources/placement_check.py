@@ -73,7 +73,7 @@ def _reject_plaintext(name: str, target_groups: list[str]) -> None:
     if target_groups and PLAINTEXT_MANAGEMENT_PORT in pages.search("TargetGroups[].Port"):
         raise RejectedError(
             f"The nodes of {name} have no inter-node TLS, so new nodes cannot join them",
-            "Stop the cluster and adopt its data: docs/upgrades.md.",
+            "Stop the cluster and adopt its data: CHANGELOG.md.",
         )
 
 

@@ -11,7 +11,7 @@ from tests.releases import PACKAGED, PROJECT
 from tests.unit.releases.command_lines import command_lines
 
 EXCEPTIONS = {
-    # The federation user of release 0.1 and its secret no longer exist: see docs/upgrades.md.
+    # The federation user of release 0.1 and its secret no longer exist: see CHANGELOG.md.
     *(f"/rabbitmq/rabbitmq-{name}/federation-secret-arn" for name in ("local", "development", "staging", "production")),
     # Published with `access.amqp.plain`, which the shipped development.yaml no longer sets.
     "/rabbitmq/rabbitmq-development/amqp-endpoint",
