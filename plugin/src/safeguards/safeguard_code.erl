@@ -1,4 +1,4 @@
-%% Puts guards around functions of RabbitMQ for which it has no plugin hook. plugin/README.md names the defect behind each.
+%% Puts guards around functions of RabbitMQ for which it has no plugin hook. plugin/README.md lists the defects.
 %%
 %% A module lists the functions that it guards in a `guards` attribute, and exports each with one more argument: the
 %% original comes first. The node recompiles the guarded modules from their debug information when it compiles the plugin,
