@@ -63,6 +63,7 @@ class Backlog:
         table = NodeTable(self._cluster.deployment)
         lend(table, ["rabbitmq_shovel"])
         try:
+            self._cluster.wait_until("the shovel plugin", lambda _: self._has_shovel(), 120)
             self._publishing = run(self._addresses, source, consumed=False).rate
             shovel = {"src-uri": f"amqp:///{VHOST}", "src-queue": "source-0"}
             shovel |= {"dest-uri": f"amqp:///{VHOST}", "dest-queue": "moved-0"}
@@ -75,6 +76,9 @@ class Backlog:
             lend(table, [])
         self._baseline = self._in_order = self._shuffled = result.delivery_rate
         self._row("a shovel moves a second", f"{self._baseline:,.0f}; {result.lost} lost", "")
+
+    def _has_shovel(self) -> bool:
+        return all("rabbitmq_shovel" in node.get("enabled_plugins", ()) for node in self._broker.get("nodes", list))
 
     def _ordered_case(self) -> None:
         load = self._load("ordered", OVERLOAD * self._baseline)
