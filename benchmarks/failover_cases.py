@@ -13,7 +13,7 @@ from functools import partial
 import pika
 
 from benchmarks.failover_bench import LIMIT_SECONDS, NEVER, Bench, longest
-from benchmarks.growth import Growth
+from benchmarks.idle_queues import IdleQueues
 from benchmarks.recovery import say
 from rabbitmq_ec2.lab.hosts.host import Host
 from rabbitmq_ec2.operations.clients.broker import broker_of
@@ -120,7 +120,7 @@ def lose_three(bench: Bench) -> None:
 def many_queues(bench: Bench) -> None:
     """Time from a power cut until the replacement is ready, by the number of idle queues. Leaves the queues behind."""
     cluster, seconds = bench.cluster, []
-    growth, lost = Growth(cluster.deployment), cluster.names[0]
+    growth, lost = IdleQueues(cluster.deployment), cluster.names[0]
     cluster.stop_watching()  # listing 1,000 queues on every broker takes CPU from the recovery
     for count in (10, 1000):
         growth.have_queues(count)
@@ -135,7 +135,7 @@ def many_queues(bench: Bench) -> None:
 
 def restart(bench: Bench) -> None:
     """Time for one broker to start with idle queues. Leaves the queues behind."""
-    Growth(bench.cluster.deployment).have_queues(RESTART_QUEUES)
+    IdleQueues(bench.cluster.deployment).have_queues(RESTART_QUEUES)
     host = bench.host(bench.cluster.names[0])
     host.run(["systemctl", "stop", "rabbitmq-server"], LIMIT_SECONDS)
     began = time.time()

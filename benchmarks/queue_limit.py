@@ -10,7 +10,7 @@ import sys
 import time
 from contextlib import suppress
 
-from benchmarks.growth import Growth
+from benchmarks.idle_queues import IdleQueues
 from benchmarks.recovery import say
 from rabbitmq_ec2.lab.hosts.host import Host
 from rabbitmq_ec2.lab.paths import LabPaths
@@ -67,7 +67,7 @@ def main() -> None:
     parser.add_argument("--queues", type=int, action="append")
     arguments = parser.parse_args()
     deployment = Deployment(load_environment(arguments.env))
-    growth = Growth(deployment)
+    growth = IdleQueues(deployment)
     for count in sorted(arguments.queues or [1000, 2500, 5000]):
         growth.have_queues(count)
         time.sleep(SETTLE_SECONDS)

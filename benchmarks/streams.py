@@ -18,7 +18,7 @@ from dataclasses import replace
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.configurations import OURS, SETTLED_SECONDS, Hosts, patiently
+from benchmarks.stock_brokers import OURS, SETTLED_SECONDS, Hosts, patiently
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.errors import OperationError
@@ -99,7 +99,7 @@ def main() -> None:
         if not arguments.skip_stock:
             hosts = Hosts(deployment)
             try:
-                hosts.restart("", slow=False, keep=LISTENERS)
+                hosts.restart_as_stock(keep=LISTENERS)
                 await_cluster(deployment)
                 cases("stock")
             finally:

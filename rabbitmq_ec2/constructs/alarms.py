@@ -1,6 +1,6 @@
 """The CloudWatch alarms and their thresholds.
 
-An alarm notifies when a person must act, not when the cluster recovers automatically.
+The thresholds leave time for the cluster to recover by itself before an alarm notifies.
 """
 
 from collections.abc import Sequence
@@ -361,7 +361,7 @@ def _reserves(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]
         ),
         alarms.on(
             "crashed-queues",
-            "Quorum queues of one virtual host have crashed and are unavailable.",
+            "Quorum queues have crashed and are unavailable.",
             measures.cluster(names.CRASHED), ">", 0, minutes=5, no_data=SILENCE_IS_FINE,
         ),
         alarms.on(
