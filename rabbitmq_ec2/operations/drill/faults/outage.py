@@ -58,11 +58,15 @@ Move = fun
   Move([_ | _] = Queues, _) ->
     [{ok, _} = rabbit_queue_type_ra:transfer_leadership(Queue, Node) || Queue <- Queues, Node <- %s,
       Node =/= amqqueue:get_leader_node(Queue)]
-end, Move([], 1500)."""
-"""Gives these queues another leader as soon as there are any."""
+end, spawn(fun() -> catch Move([], 2500) end)."""
+"""Gives these queues another leader as soon as there are any. It starts before the outage, so that it is not late."""
 
-KEPT = "%s = Suspected(true) =/= []."
-"""Active and lost at once: RabbitMQ's timeout does not know such a consumer."""
+KEPT = """\
+Kept = fun(State) -> lists:sum([map_size(element(5, C)) || Map <- tuple_to_list(State), is_map(Map),
+  C <- maps:values(Map), is_tuple(C), element(1, C) =:= consumer, element(3, C) =:= suspected_down]) end,
+%s = lists:any(fun(Queue) -> {ok, {_, Count}, _} = ra:local_query(amqqueue:get_pid(Queue), Kept, 5000), Count > 0 end,
+  Suspected(true))."""
+"""Whether a consumer that is both active and lost holds messages. RabbitMQ's timeout does not know such a consumer."""
 
 KEPT_LIMIT = 90.0
 """Seconds until the nodes' agents must have had its messages delivered again."""
@@ -88,9 +92,11 @@ def move_leads_while_zone_is_out(cluster: WatchedCluster, _: Options) -> None:
 
     move = MOVE % ("[" + ", ".join(f"'rabbit@{node.name}'" for node in others) + "]")
     for _attempt in range(ATTEMPTS):
+        if error := evaluate(move):
+            raise error
         with cluster.lab.temporary_fault("cut", out.availability_zone, undo=("heal", out.availability_zone)):
             cluster.mark(f"{out.availability_zone} cut off")
-            if not (missed := evaluate(move) or evaluate(KEPT % "true", NOTICED_SECONDS)):
+            if not (missed := evaluate(KEPT % "true", 2 * NOTICED_SECONDS)):
                 cluster.mark("messages are kept for consumers that are gone")
                 if evaluate(KEPT % "false", KEPT_LIMIT):
                     raise OperationError(
