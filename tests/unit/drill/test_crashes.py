@@ -146,3 +146,11 @@ def test_a_dead_letter_worker_may_lose_its_queue_while_it_starts(reason, is_rout
     own = ["crasher:", "initial call: rabbit_fifo_dlx_worker:init/1", f"exception exit: {reason}"]
     crash = Crash("node", [own, ["{mfargs,{safeguard_dead_letters,start_worker,undefined}},"]])
     assert crash.is_expected() is is_routine
+
+
+@pytest.mark.parametrize(("reason", "is_routine"), [("noconnection", True), ("badarg", False)])
+def test_a_management_request_may_end_with_the_node_that_it_asks(reason, is_routine):
+    listener = "Ranch listener {acceptor,{0,0,0,0,0,0,0,0},15671}, connection process <0.1569.0>, stream 199"
+    line = f"[error] <0.1569.0> {listener} had its request process <0.15317.0> exit with reason {reason}"
+    [crash] = find_crashes("node", [line, "[error] <0.1569.0>"])
+    assert crash.is_expected() is is_routine
