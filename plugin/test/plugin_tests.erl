@@ -218,3 +218,15 @@ ranks_keep_the_order_of_priorities_and_fit_a_quorum_queue_test() ->
          ?assertEqual({0, Ranks, min(Most, 31)}, {hd(Ranks), lists:sort(Ranks), lists:last(Ranks)}),
          ?assertEqual(lists:seq(0, min(Most, 15)), lists:sublist(Ranks, 2, min(Most, 15) + 1))
      end || Most <- lists:seq(0, 255)].
+
+%% ---- Votes ----
+
+only_applied_indexes_wait_and_none_follows_a_later_command_of_its_replica_test_() ->
+    Applied = fun(Id, Index) -> {cast, {store, Id, last_applied, Index}} end,
+    Release = {cast, {delete, <<"quorum_votes">>}},
+    Own = [{call, from, {store, a, voted_for, b}}, {cast, {store, a, current_term, 2}}, {cast, {delete, a}},
+           {call, from, {delete, a}}],
+    Hold = fun(Command) -> quorum_votes:hold([Applied(a, 1), Applied(b, 7), Applied(a, 2), Command], #{}, []) end,
+    [?_assertEqual({[Applied(a, 2), Command], #{b => Applied(b, 7)}}, Hold(Command)) || Command <- Own]
+    ++ [?_assertEqual({[Applied(a, 2), Applied(b, 7)], Command, #{}}, {lists:sort(lists:droplast(Now)), lists:last(Now), Held})
+        || Command <- [Release, {cast, unknown}], {Now, Held} <- [Hold(Command)]].

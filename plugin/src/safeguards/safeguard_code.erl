@@ -12,8 +12,8 @@
                              {requires, pre_boot},
                              {enables, kernel_ready}]}).
 
--define(GUARDS, [safeguard_declarations, safeguard_messages, safeguard_priorities, safeguard_redeliveries,
-                 safeguard_supervisors, safeguard_values]).
+-define(GUARDS, [quorum_votes, safeguard_declarations, safeguard_messages, safeguard_priorities,
+                 safeguard_redeliveries, safeguard_supervisors, safeguard_values]).
 
 %% Writes the guarded modules. Returns a text for each that does not fit.
 build() ->

@@ -174,3 +174,17 @@ def test_a_silent_nodes_queues_elect_leaders_and_its_replicas_recover(brokers, q
 
 def test_the_process_that_stores_votes_runs_before_busy_replicas(brokers):
     assert brokers.evaluate("process_info(dets_server:get_pid(ra_log_meta), priority).") == "{priority,high}"
+
+
+APPLIED_INDEX = """
+Id = <<"applied-index">>, ok = ra_log_meta:store_sync(ra_log_meta, Id, current_term, 1),
+Stored = fun() -> [{_, _, _, Index}] = dets:lookup(ra_log_meta, Id), timer:sleep(1), Index end,
+Seen = lists:usort([begin ra_log_meta:store(ra_log_meta, Id, last_applied, N), Stored() end || N <- lists:seq(1, 500)]),
+timer:sleep(7000), Idle = Stored(),
+ra_log_meta:store(ra_log_meta, Id, last_applied, 501), ok = ra_log_meta:delete_sync(ra_log_meta, Id), timer:sleep(6000),
+{length(Seen) < 50, Idle, dets:lookup(ra_log_meta, Id)}.
+"""
+
+
+def test_an_applied_index_is_written_seldom_but_in_the_end_and_never_after_a_deletion(brokers):
+    assert brokers.evaluate(APPLIED_INDEX) == "{true,500,[]}"
