@@ -13,6 +13,7 @@ ROUTINE = {
     r"inet.tcp_close.*osiris_replica.terminate": "a stream replica that is stopping closes its TLS socket as a TCP one",
     r"ra_server_sup\}.*start_error reason: \{already_started": "a declaration finds a member of an interrupted one",
     r"dlx_worker:init/1.*exit: \{error,ra_command_failed\}": "a dead-letter worker's queue stops while that starts",
+    r"file already exists.*\{ra_snapshot,delete,2": "NFS keeps an old snapshot's directory while that is being sent",
     r"request process \S+ exit with reason noconnection$": "a management request waits for a node that is lost",
 }
 """What stock RabbitMQ logs when a node or replica starts, stops or is lost, and why it does no harm."""

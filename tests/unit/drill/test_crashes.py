@@ -154,3 +154,9 @@ def test_a_management_request_may_end_with_the_node_that_it_asks(reason, is_rout
     line = f"[error] <0.1569.0> {listener} had its request process <0.15317.0> exit with reason {reason}"
     [crash] = find_crashes("node", [line, "[error] <0.1569.0>"])
     assert crash.is_expected() is is_routine
+
+
+@pytest.mark.parametrize(("error", "is_routine"), [("file already exists", True), ("I/O error", False)])
+def test_an_old_snapshot_may_outlast_its_deletion_while_it_is_open(error, is_routine):
+    report = [f'{{{{nocatch,{{error,"delete file snapshots/1_2D56: {error}"}}}},', " {ra_snapshot,delete,2,[]}]}"]
+    assert Crash("node", [report]).is_expected() is is_routine
