@@ -1,7 +1,5 @@
 """The import path of `messaging.held_messages` up to release 0.4."""
 
-import sys
+from messaging.held_messages import LONG_SECONDS, SHORT_SECONDS, Evidence, Hold
 
-from messaging import held_messages
-
-sys.modules[__name__] = held_messages
+__all__ = ["LONG_SECONDS", "SHORT_SECONDS", "Evidence", "Hold"]

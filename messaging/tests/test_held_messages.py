@@ -268,5 +268,5 @@ def test_a_shorter_consumer_timeout_is_met_only_once(queue):
         assert queue.tried[-1].delivery_count == 1
 
 
-def test_the_released_import_path_gives_the_same_module():
-    assert import_module("messaging.evidence") is import_module("messaging.held_messages")
+def test_the_released_import_path_gives_the_same_classes():
+    assert import_module("messaging.evidence").Hold is Hold
