@@ -75,9 +75,12 @@ refuse(amqp091, Args) -> rabbit_misc:precondition_failed(?REFUSAL, Args);
 refuse(_, [_, VHost]) -> is_will() orelse exit({shutdown, {over_budget, VHost}}).
 
 %% No client is left to publish an MQTT will again. Its connection has unregistered itself by then.
+%% Registering and unregistering are casts, so a call to the same process first waits until they have taken effect.
 is_will() ->
     case get('$initial_call') of
-        {rabbit_mqtt_reader, _, _} -> not lists:member(self(), rabbit_networking:local_non_amqp_connections());
+        {rabbit_mqtt_reader, _, _} ->
+            _ = (catch sys:statistics(pg_local, get, 10000)),
+            not lists:member(self(), rabbit_networking:local_non_amqp_connections());
         _ -> false
     end.
 

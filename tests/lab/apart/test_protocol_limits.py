@@ -375,6 +375,10 @@ def test_mqtt_subscribers_are_limited(broker):
         assert {first.answer(0.5), second.answer(0.5)} == {CLOSED, SILENT}
 
 
+SLOW_REGISTRY = "spawn(fun() -> sys:replace_state(pg_local, fun(State) -> timer:sleep(3000), State end) end)."
+"""Holds up the process that lists the connections, as a busy node does."""
+
+
 def test_a_team_over_its_budget_is_refused_but_its_streams_are_not(broker):
     name = team(broker, "over", max_bytes=MIB)
     with broker.channel(vhost=name, user=name) as channel:
@@ -382,6 +386,7 @@ def test_a_team_over_its_budget_is_refused_but_its_streams_are_not(broker):
         fill(channel, "backlog", 11)
         eventually(lambda: broker.evaluate('vhost_budget:is_over(<<"over">>).') == "true", 60)
         for version in (4, 5):
+            broker.evaluate(SLOW_REGISTRY)
             with mqtt(name, version=version) as client:
                 assert client.publish("backlog") == CLOSED
         with stomp(name) as client:
@@ -390,7 +395,7 @@ def test_a_team_over_its_budget_is_refused_but_its_streams_are_not(broker):
             assert (client.create("events"), client.declare_publisher("events"), client.publish(b"x")) == (1, 1, True)
         assert depth(channel, "backlog") == 11
         with mqtt(name, will="backlog"):
-            pass
+            broker.evaluate(SLOW_REGISTRY)
         eventually(lambda: depth(channel, "backlog") == 12, 10)
 
 
