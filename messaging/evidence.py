@@ -1,5 +1,3 @@
 """The import path of `messaging.held_messages` up to release 0.4."""
 
-from messaging.held_messages import LONG_SECONDS, SHORT_SECONDS, Evidence, Hold
-
-__all__ = ["LONG_SECONDS", "SHORT_SECONDS", "Evidence", "Hold"]
+from messaging.held_messages import LONG_SECONDS, SHORT_SECONDS, Evidence, Hold  # noqa: F401
