@@ -11,19 +11,25 @@ _TRANSFER = """
 Peers = [{erpc:call(Node, rabbit_fifo, version, [], 5000), Node}
          || Node <- rabbit_maintenance:primary_replica_transfer_candidate_nodes()],
 Deadline = erlang:monotonic_time(second) + 45,
-Await = fun
-    Await({Name, _} = Leader, 0) ->
-        [catch ra:ping({Name, Node}, 4000) || Node <- [Peer || {_, Peer} <- Peers] ++ [node()]],
-        maps:get(state, ra:key_metrics(Leader)) =:= await_condition
-            andalso {ra:stop_server(quorum_queues, Leader), ra:restart_server(quorum_queues, Leader)};
-    Await({Name, _} = Leader, Tries) ->
-        timer:sleep(20),
-        lists:member(ra_leaderboard:lookup_leader(Name), [Leader, undefined]) andalso Await(Leader, Tries - 1)
+HasMoved = fun HasMoved({Name, _} = Leader, Tries) ->
+    timer:sleep(20),
+    not lists:member(ra_leaderboard:lookup_leader(Name), [Leader, undefined])
+        orelse (Tries > 0 andalso HasMoved(Leader, Tries - 1))
+end,
+Await = fun Await(Leader, Target, Rounds) ->
+    HasMoved(Leader, 50) orelse case [catch ra:ping(Member, 4000) || Member <- [Target, Leader]] of
+        [_, {pong, State}] when State =/= await_condition -> false;
+        [{pong, State}, _] when Rounds > 0 ->
+            State =:= follower andalso (catch ra:trigger_election(Target)),
+            Await(Leader, Target, Rounds - 1);
+        _ -> maps:get(state, ra:key_metrics(Leader)) =:= await_condition
+                 andalso {ra:stop_server(quorum_queues, Leader), ra:restart_server(quorum_queues, Leader)}
+    end
 end,
 Transfer = fun({Name, _} = Leader, Nodes) ->
-    erlang:monotonic_time(second) < Deadline
-        andalso lists:any(fun(Node) -> ra:transfer_leadership(Leader, {Name, Node}) =:= ok end, Nodes)
-        andalso Await(Leader, 50)
+    erlang:monotonic_time(second) < Deadline andalso lists:any(fun(Target) ->
+        ra:transfer_leadership(Leader, Target) =:= ok andalso begin Await(Leader, Target, 4), true end
+    end, [{Name, Node} || Node <- Nodes])
 end,
 TransferAll = fun(Moves) ->
     Shares = maps:groups_from_list(fun({N, _}) -> N rem 8 end, lists:enumerate(Moves)),
@@ -34,8 +40,9 @@ end,
 """
 """Names one candidate for each queue, and transfers eight at a time, whose votes share an fsync.
 
-If a transfer hangs for a second, the leader restarts as a follower and the others hold an election; Ra would wait for
-30 s. The pings first let busy replicas get to the transfer. Left stopped, the replica would stall its node's consumers.
+Ra waits 30 s for a transfer that hangs. Here a candidate that answers gets five rounds of a second, and stands again if
+it gave up. Only then does the leader restart as a follower, which takes seconds on a busy node and makes the others
+hold an election. Left stopped, the replica would stall its node's consumers.
 """
 
 TRANSFER_LEADERS = (

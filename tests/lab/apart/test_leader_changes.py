@@ -133,6 +133,24 @@ def test_a_transfer_that_hangs_ends_in_an_election_and_local_consumers_go_on(bro
         channel.queue_delete("hanging")
 
 
+MISSED_ELECTION = f"""
+Replica = whereis('%2F_missed'),
+Miss = fun(State) -> receive {{'$gen_cast', election_timeout}} -> State after 1500 -> State end end,
+[spawn(sys, replace_state, [{{'%2F_missed', Node}}, Miss]) || Node <- nodes()],
+timer:sleep(200),
+{TRANSFER_LEADERS.strip().removesuffix(".")},
+{{whereis('%2F_missed') =:= Replica, element(2, ra_leaderboard:lookup_leader('%2F_missed')) =/= node()}}.
+"""
+
+
+def test_a_candidate_that_misses_its_election_stands_again_and_the_leader_is_not_restarted(brokers):
+    with brokers.channel(3) as channel:
+        channel.queue_declare("missed", durable=True, arguments={"x-queue-leader-locator": "client-local"})
+        outcome = brokers.evaluate(MISSED_ELECTION, 3)
+        channel.queue_delete("missed")
+    assert outcome == "{true,true}"
+
+
 SLOW_VOTES = """
 spawn(fun() ->
     register(slow_votes, self()),
