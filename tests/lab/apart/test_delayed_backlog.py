@@ -87,6 +87,7 @@ def test_delivered_messages_free_their_files_although_a_few_long_delays_remain(b
             time.sleep(0.05)
         broker.evaluate("ra_log_wal:force_roll_over(ra_log_wal), timer:sleep(2000).")
         sizes.append(megabytes())
+        assert broker.evaluate(AWAIT_OPEN_FILES) == "true"
 
     result = run([address], load, meanwhile=add_long_delays)
     assert (result.lost, result.twice) == (0, set())
@@ -96,6 +97,13 @@ def test_delivered_messages_free_their_files_although_a_few_long_delays_remain(b
         time.sleep(2)
     assert broker.evaluate(DELETED_BUT_OPEN) == "[]"
 
+
+AWAIT_OPEN_FILES = """
+Open = fun() -> [File || Link <- filelib:wildcard("/proc/self/fd/*"), {ok, File} <- [file:read_link(Link)],
+                         lists:suffix(".segment", File)] end,
+lists:any(fun(_) -> timer:sleep(100), length(Open()) >= 5 end, lists:seq(1, 200)).
+"""
+"""RabbitMQ's own way of reading, to which the plugin can fall back, has one file open."""
 
 DELETED_BUT_OPEN = """
 [File || Link <- filelib:wildcard("/proc/self/fd/*"), {ok, File} <- [file:read_link(Link)],
