@@ -12,7 +12,7 @@
              quorum_compat_lease, quorum_compat_overflow, quorum_compat_queue, quorum_compat_stream, quorum_compat_tx,
              quorum_failover, quorum_recovery, quorum_repair, quorum_status_api, quorum_votes, safeguard_code,
              safeguard_dead_letters, safeguard_declarations, safeguard_fields, safeguard_messages,
-             safeguard_priorities, safeguard_redeliveries, safeguard_supervisors, safeguard_values,
+             safeguard_priorities, safeguard_redeliveries, safeguard_reports, safeguard_supervisors, safeguard_values,
              safeguard_watchdog, vhost_budget, vhost_client_limits, vhost_retained_limit]},
   {registered, [delayed_exchange_manager, plugin_parts, quorum_failover, quorum_repair, safeguard_dead_letters,
                 safeguard_watchdog]},

@@ -215,3 +215,18 @@ def test_a_queue_that_crashed_without_the_safeguards_returns_with_its_messages(t
         restart([])
         with broker.channel() as channel:
             assert take(channel, "payments") == b"kept"
+
+
+CRASH_WITH_A_LARGE_STATE = """
+{ok, Pid} = gen_server:start(safeguard_watchdog, [], []),
+sys:replace_state(Pid, fun(_) -> {[rand:bytes(10000) || _ <- lists:seq(1, 100)], []} end),
+gen_server:stop(Pid, killed, infinity),
+timer:sleep(1000).
+"""
+
+
+def test_the_crash_report_of_a_process_with_a_large_state_is_short(brokers):
+    output = brokers.root / "srv/1/output"
+    before = output.stat().st_size
+    brokers.evaluate(CRASH_WITH_A_LARGE_STATE)
+    assert 1000 < output.stat().st_size - before < 300_000
