@@ -308,8 +308,10 @@ news_of(_) -> [].
 settle(QName, Ids, Client) -> settle(QName, complete, Ids, Client).
 
 %% Returns messages to the queue, to be redelivered at Time. Left lists the queues that still need them, or is `all`.
+%% The queue keeps the annotations in memory for each message, so `all` is left out.
 hold_until(QName, Time, Left, Ids, Client) ->
-    settle(QName, {modify, false, false, #{<<"x-opt-delivery-time">> => Time, ?LEFT => Left}}, Ids, Client).
+    Annotations = maps:from_list([{<<"x-opt-delivery-time">>, Time} | [{?LEFT, Left} || Left =/= all]]),
+    settle(QName, {modify, false, false, Annotations}, Ids, Client).
 
 settle(QName, How, Ids, Client0) ->
     {ok, Client, Actions} = rabbit_queue_type:settle(QName, How, ?TAG, Ids, Client0),
