@@ -265,8 +265,10 @@ consume(QName) ->
     Spec = #{no_ack => false, channel_pid => self(), limiter_pid => none, limiter_active => false,
              mode => {simple_prefetch, ?PREFETCH}, consumer_tag => ?TAG, exclusive_consume => false, args => [],
              ok_msg => undefined, acting_user => ?INTERNAL_USER, timeout => ?DAY},
-    {ok, Client} = rabbit_queue_type:consume(Q, Spec, client()),
-    Client.
+    case rabbit_queue_type:consume(Q, Spec, client()) of
+        {ok, Client} -> Client;
+        {error, internal_error, _, _} -> exit({shutdown, no_leader}) % it has stopped or timed out since
+    end.
 
 %% Whether the calling process is still a consumer; true if that is unknown. The local member answers at once but may lag
 %% behind, so a no is confirmed with a consistent query.
