@@ -120,8 +120,8 @@ def efs_drill(name: str, description: str, expected: str, mode: str, count: int,
 
 
 loss_drill = partial(Drill, cuts_power=True)
-SLOW_STOP = (r"ra_server_sup\} errorContext: shutdown_error reason: killed",)
-"""Ra kills a replica that takes 5 s to stop, as on saturated CPUs. The replica recovers from its log."""
+SATURATED = (r"ra_server_sup\} errorContext: shutdown_error reason: killed", r"badmatch, ?\{timeout.*do_add_member")
+"""Ra kills a replica that takes 5 s to stop, and that recovers from its log. RabbitMQ tries again to add a member."""
 
 service_drill = partial(Drill, rate=2, expected_crashes=(r"shutdown_error reason: killed .*\{id,channel\}",))
 """RabbitMQ kills a channel that is still held after its client has given up."""
@@ -290,14 +290,14 @@ DRILLS: Sequence[Drill] = (
         "the roll with 100 queues, at half of the measured capacity",
         "a drain takes at most twice an idle one; each leader moves once; confirms take at most 2 s longer",
         roll_busy,
-        expected_crashes=SLOW_STOP,
+        expected_crashes=SATURATED,
     ),
     load_drill(
         "roll-saturated",
         "the roll with 100 queues, at full capacity",
         "it finishes; no node is taken for lost, and no probe fails",
         roll_saturated,
-        expected_crashes=SLOW_STOP,
+        expected_crashes=SATURATED,
     ),
     loss_drill(
         "stop-during-replacement",

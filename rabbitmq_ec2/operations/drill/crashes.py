@@ -14,6 +14,8 @@ ROUTINE = {
     r"ra_server_sup\}.*start_error reason: \{already_started": "a declaration finds a member of an interrupted one",
     r"dlx_worker:init/1.*exit: \{error,ra_command_failed\}": "a dead-letter worker's queue stops while that starts",
     r"file already exists.*\{ra_snapshot,delete,2": "NFS keeps an old snapshot's directory while that is being sent",
+    r"bad_return_from_state_f.*snapshots/\S+ file already exists": "the same for a follower, which then restarts",
+    r"(noconnection|badkey).*ra_server_proc,send_snapshots": "Ra repeats a snapshot if its receiver or log is gone",
     r"request process \S+ exit with reason noconnection$": "a management request waits for a node that is lost",
 }
 """What stock RabbitMQ logs when a node or replica starts, stops or is lost, and why it does no harm."""

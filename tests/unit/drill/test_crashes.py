@@ -160,3 +160,16 @@ def test_a_management_request_may_end_with_the_node_that_it_asks(reason, is_rout
 def test_an_old_snapshot_may_outlast_its_deletion_while_it_is_open(error, is_routine):
     report = [f'{{{{nocatch,{{error,"delete file snapshots/1_2D56: {error}"}}}},', " {ra_snapshot,delete,2,[]}]}"]
     assert Crash("node", [report]).is_expected() is is_routine
+
+
+@pytest.mark.parametrize(("error", "is_routine"), [("file already exists", True), ("I/O error", False)])
+def test_a_follower_may_restart_over_a_snapshot_that_it_has_open(error, is_routine):
+    report = ["error:{bad_return_from_state_function,", f' {{error, "delete file q/snapshots/4_1539: {error}"}}}}']
+    assert Crash("node", [report]).is_expected() is is_routine
+
+
+@pytest.mark.parametrize(
+    ("reason", "is_routine"), [("{erpc,noconnection}", True), ("{badkey,5}", True), ("eio", False)]
+)
+def test_the_sender_of_a_snapshot_may_lose_its_receiver_or_its_entries(reason, is_routine):
+    assert Crash("node", [[f"{{{reason},", " [{ra_server_proc,send_snapshots,9,[]}]}"]]).is_expected() is is_routine
