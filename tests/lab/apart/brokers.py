@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
+from uuid import uuid4
 
 import pika
 from pika.adapters.blocking_connection import BlockingChannel
@@ -55,6 +56,19 @@ mount -t proc proc "$0/proc"
 mount --bind /dev "$0/dev"
 exec chroot "$0" "$@"
 """
+
+EVALUATE = """
+try
+    [Node, Hex] = init:get_plain_arguments(),
+    {ok, Tokens, _} = erl_scan:string(unicode:characters_to_list(binary:decode_hex(list_to_binary(Hex)))),
+    {ok, Expressions} = erl_parse:parse_exprs(Tokens),
+    {value, Value, _} = erpc:call(list_to_atom(Node), erl_eval, exprs, [Expressions, []], 55000),
+    io:format("~p~n", [Value]),
+    halt()
+catch Class:Reason -> io:format(standard_error, "~p~n", [{Class, Reason}]), halt(1)
+end.
+"""
+"""Prints what `rabbitmqctl eval` prints, but starts several times as fast and needs no port mapper."""
 
 
 @dataclass
@@ -176,12 +190,10 @@ class Brokers:
 
     def evaluate(self, expression: str, number: int = 1) -> str:
         """Have a broker evaluate Erlang."""
-        environment = [
-            f"ERL_EPMD_PORT={self.port(EPMD, 0)}",
-            "RABBITMQ_ERLANG_COOKIE=brokers",
-            f"RABBITMQ_NODENAME=b{number}@localhost",
-        ]
-        command = ["env", *environment, "/usr/lib/rabbitmq/bin/rabbitmqctl", "-s", "eval", expression]
+        link = ["-start_epmd", "false", "-dist_listen", "false", "-erl_epmd_port", str(self.port(DISTRIBUTION, number))]
+        client = ["erl", "+S", "1", "+sbwt", "none", "-noinput", "-sname", f"test{uuid4().hex}@localhost", *link]
+        arguments = ["-setcookie", "brokers", "-eval", EVALUATE, "-extra", f"b{number}@localhost"]
+        command = ["env", "LC_ALL=C.UTF-8", *client, *arguments, expression.encode().hex()]
         return run(["chroot", self.root, *command], timeout=60).stdout.strip()
 
 
