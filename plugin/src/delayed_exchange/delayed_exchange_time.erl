@@ -5,10 +5,11 @@
 
 %% The delay queue redelivers a message at the last full second that is at least EARLY before its due time. So one command
 %% covers all that are due within a second, and none is late. The worker holds them for the remaining time.
--define(EARLY, 200).
+%% EARLY covers reading them from storage, and a snapshot of a large queue.
+-define(EARLY, 2500).
 -define(TOGETHER, 1000).
 %% A message that is due sooner stays in the worker. This exceeds EARLY, TOGETHER and the worker's RETURN_AFTER combined.
--define(NEAR, 3000).
+-define(NEAR, 5000).
 %% Ten years. Erlang timers have a limit, so a message with a longer delay is returned again after this time.
 -define(LONGEST_HOLD, 315360000000).
 %% A hundred years stand for "never". The limit of Erlang's timers is about 292.

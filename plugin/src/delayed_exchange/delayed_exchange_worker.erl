@@ -70,10 +70,10 @@ handle_call(leave, From, S) -> next(S#state{leaving = From}).
 handle_cast({queue_event, _, _} = Event, #state{unread = Unread} = S) ->
     case delayed_exchange_reader:is_delivery(Event) of
         true -> next(S#state{unread = queue:in({erlang:monotonic_time(millisecond), Event}, Unread)});
-        false -> hear(Event, S)
+        false -> hear([Event], S)
     end.
 
-handle_info({read, Event}, S) -> hear(Event, S#state{is_reading = false});
+handle_info({read, Events}, S) -> hear(Events, S#state{is_reading = false});
 handle_info(stale, #state{leaving = undefined} = S) -> next(S#state{leaving = {self(), stale}}); % for a new worker
 handle_info({sent, QName, News}, S) -> next(lists:foldl(fun(New, A) -> sent(QName, New, A) end, S, News));
 handle_info({gone, QName}, S) -> next(give_up(QName, taken, S));
@@ -99,9 +99,10 @@ terminate(_, S) -> _ = settle(return(S)), ok.
 
 %% ---- Receiving from the delay queue ----
 
-hear(Event, #state{client = Client0} = S) ->
+hear([], S) -> next(S);
+hear([Event | Events], #state{client = Client0} = S) ->
     case delayed_exchange_broker:hear(Event, Client0) of
-        {ok, Client, News} -> next(news(News, S#state{client = Client}));
+        {ok, Client, News} -> hear(Events, news(News, S#state{client = Client}));
         {gone, _} -> {stop, normal, S#state{client = undefined}}
     end.
 
@@ -145,11 +146,11 @@ next(#state{leaving = From, going = Going} = S0) when From =/= undefined, map_si
 next(#state{leaving = From} = S) when From =/= undefined -> {noreply, S};
 next(S0) ->
     #state{bytes = Bytes, most = Most, unread = Unread} = S = send_due(S0),
-    case not S#state.is_reading andalso Bytes =< Most andalso not is_behind(S) andalso queue:out(Unread) of
-        {{value, Delivery}, Rest} ->
-            delayed_exchange_reader:read(S#state.reader, Delivery),
-            {noreply, S#state{unread = Rest, is_reading = true}};
-        _ -> {noreply, S}
+    case S#state.is_reading orelse Bytes >= Most orelse is_behind(S) orelse queue:is_empty(Unread) of
+        true -> {noreply, S};
+        false ->
+            Rest = delayed_exchange_reader:read(S#state.reader, Unread, Most - Bytes),
+            {noreply, S#state{unread = Rest, is_reading = true}}
     end.
 
 %% A backlog stays in the queue, where a small message takes far less memory than here.
