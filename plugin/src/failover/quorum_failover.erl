@@ -17,6 +17,8 @@
 %% Milliseconds for a call, and between two elections.
 -define(TIMEOUT, 1000).
 -define(PACE, 3).
+%% Milliseconds for reading a connection's counter. The connection to a dead node may not answer.
+-define(COUNT_TIMEOUT, 50).
 
 start_link() -> gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
@@ -25,11 +27,19 @@ init([]) -> {ok, #{}, ?EVERY}.
 handle_call(_, _, Silent) -> {reply, ok, Silent, ?EVERY}.
 handle_cast(_, Silent) -> {noreply, Silent, ?EVERY}.
 
-%% The state maps each silent node to its failed checks. They count anew after each attempt.
+%% The state maps each suspect to the packets received from it, and its failed checks. They count anew after each attempt.
 handle_info(timeout, Silent) ->
-    {noreply, maps:from_list([{Node, check(Node, maps:get(Node, Silent, 0))}
+    {noreply, maps:from_list([{Node, listen(Node, maps:get(Node, Silent, {unknown, 0}))}
                               || plugin_parts:runs(?MODULE), Node <- suspects(node())]), ?EVERY};
 handle_info(_, Silent) -> {noreply, Silent, ?EVERY}.
+
+%% A node misses its heartbeats while one scheduler copies a large queue's state, but its other schedulers keep sending.
+listen(Node, {Before, Failed}) ->
+    case (catch erpc:call(node(), net_kernel, node_info, [Node, in], ?COUNT_TIMEOUT)) of
+        {ok, Packets} when is_integer(Before), Packets > Before -> {Packets, 1};
+        {ok, Packets} -> {Packets, check(Node, Failed)};
+        _ -> {unknown, check(Node, Failed)}
+    end.
 
 check(_, Failed) when Failed + 1 < ?CHECKS -> Failed + 1;
 check(Node, Failed) ->

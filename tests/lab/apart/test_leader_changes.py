@@ -31,6 +31,18 @@ end)().
 """
 """With Ra's own detector suspended, only the plugin can start an election before the connection times out."""
 
+MISS_HEARTBEATS = f"""
+Peers = [b1@localhost, b2@localhost],
+erpc:multicall(Peers, sys, suspend, [aten_detector]),
+sys:suspend(aten_emitter),
+[begin erpc:multicall(Peers, erlang, node, []), timer:sleep(100) end || _ <- lists:seq(1, 50)],
+Led = length({LED_BY_3}),
+sys:resume(aten_emitter),
+timer:sleep(1000),
+erpc:multicall(Peers, sys, resume, [aten_detector]),
+Led.
+"""
+
 HANGING_TRANSFER = f"""
 Followers = [{{'%2F_hanging', Node}} || Node <- nodes()],
 lists:foreach(fun sys:suspend/1, Followers),
@@ -179,6 +191,10 @@ def test_a_candidate_that_outruns_its_voters_gives_way_and_returns(brokers):
         for number in (1, 2):
             brokers.evaluate("slow_votes ! stop.", number)
     brokers.api("DELETE", "queues/%2F/outrun")
+
+
+def test_a_node_that_misses_heartbeats_but_keeps_sending_keeps_its_leaders(brokers, queues):
+    assert brokers.evaluate(MISS_HEARTBEATS, 3) == str(len(queues))
 
 
 def test_a_silent_nodes_queues_elect_leaders_and_its_replicas_recover(brokers, queues):
