@@ -52,6 +52,7 @@ class Backlog:
         """A case that is left out is assumed to have the rate of the one before it."""
         require_nfs(self._cluster)
         for case in ("shovel", *cases):
+            create_backup(self._cluster.deployment, MESSAGES)  # so that no scheduled one falls into the case
             self._broker.change("PUT", f"vhosts/{VHOST}", {})
             try:
                 getattr(self, f"_{case}_case")()
@@ -118,7 +119,8 @@ class Backlog:
         self._row("10,000 topic bindings, of the rate with 10", f"{rates[1] / rates[0]:.2f}", "0.5")
 
     def _exchanges_case(self) -> None:
-        self._run(replace(self._load("20-exchanges", OVERLOAD * self._baseline), exchanges=20))
+        """All come due within 20 s, so that each worker holds as much as it may."""
+        self._run(replace(self._load("20-exchanges", self._count / 20), exchanges=20))
 
     def _disturbed_case(self) -> None:
         load = self._load("disturbed", self._in_order / 2)
