@@ -1,7 +1,7 @@
 %% Checks the plugin against the installed RabbitMQ before it starts: the Erlang compiler checks neither calls into other
 %% modules nor the data that they return. Disabled parts are not checked.
 -module(plugin_check).
--export([main/0, missing/0]).
+-export([main/0, missing/0, exists/1]).
 
 %% Prints each incompatibility, and exits with 1 if there is any. The plain arguments name the disabled parts.
 main() ->

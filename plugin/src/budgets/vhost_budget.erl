@@ -71,7 +71,7 @@ is_counted(Q) -> lists:member(amqqueue:get_type(Q), [rabbit_quorum_queue, rabbit
 refuse(amqp10, Args) ->
     throw({link_error, #'v1_0.error'{condition = ?V_1_0_AMQP_ERROR_RESOURCE_LIMIT_EXCEEDED,
                                      description = {utf8, unicode:characters_to_binary(io_lib:format(?REFUSAL, Args))}}});
-refuse(amqp091, Args) -> rabbit_misc:precondition_failed(?REFUSAL, Args);
+refuse(Protocol, Args) when Protocol =:= amqp091; Protocol =:= stomp -> rabbit_misc:precondition_failed(?REFUSAL, Args);
 refuse(_, [_, VHost]) -> is_will() orelse exit({shutdown, {over_budget, VHost}}).
 
 %% No client is left to publish an MQTT will again. Its connection has unregistered itself by then.

@@ -23,7 +23,8 @@ build() ->
 
 %% Module => {Function, Arity} => guard module.
 guarded() ->
-    All = [{Guard, MFA} || Guard <- ?GUARDS, {guards, MFAs} <- Guard:module_info(attributes), MFA <- MFAs],
+    Guards = ?GUARDS ++ [safeguard_stomp || safeguard_stomp:is_native()],
+    All = [{Guard, MFA} || Guard <- Guards, {guards, MFAs} <- Guard:module_info(attributes), MFA <- MFAs],
     Grouped = maps:groups_from_list(fun({_, {M, _, _}}) -> M end, fun({Guard, {_, F, A}}) -> {{F, A}, Guard} end, All),
     #{Module => maps:from_list(Functions) || Module := Functions <- Grouped}.
 

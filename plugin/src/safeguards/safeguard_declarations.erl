@@ -1,7 +1,6 @@
 %% Makes a declaration on any protocol fit the cluster's defaults: its default queue type, and its limits.
 -module(safeguard_declarations).
--include_lib("rabbit_common/include/rabbit_framing.hrl").
--export([declare/3, consumer_arguments/2, check_vhost_queue_limit/2, would_exceed_queue_limit/3]).
+-export([declare/3, check_vhost_queue_limit/2, would_exceed_queue_limit/3]).
 
 -guards([{rabbit_queue_type, declare, 2}, {rabbit_queue_type, check_vhost_queue_limit, 1},
          {rabbit_vhost_limit, would_exceed_queue_limit, 2}]).
@@ -13,7 +12,10 @@
 
 %% The caller has authorized the declaration. A publish may also declare a delay queue, which is internal.
 declare(Declare, Asked, Node) ->
-    Q = case is_stomp() andalso not amqqueue:is_internal(Asked) of true -> as_by_channel(Asked); false -> typed(Asked) end,
+    Q = case safeguard_stomp:is_stomp() andalso not amqqueue:is_internal(Asked) of
+            true -> safeguard_stomp:as_by_channel(Asked);
+            false -> typed(Asked)
+        end,
     amqqueue:get_type(Q) =:= rabbit_stream_queue andalso plugin_parts:runs(quorum_compat)
         andalso quorum_compat_overflow:prepare_stream(Q),
     case Declare(Q, Node) of
@@ -62,26 +64,3 @@ would_exceed_queue_limit(Exceeds, More, VHost) ->
 owned(VHost) ->
     Owners = [Owner || Q <- rabbit_amqqueue:list(VHost), Owner <- [amqqueue:get_exclusive_owner(Q)], is_pid(Owner)],
     #{Owner => length(Same) || Owner := Same <- maps:groups_from_list(fun(Owner) -> Owner end, Owners)}.
-
-%% ---- From RabbitMQ 4.4 on, a STOMP connection declares and consumes queues itself, without channel interceptors ----
-
-%% RabbitMQ gives every queue the node's default type, even the exclusive queue of a /topic/ subscription.
-as_by_channel(Q) ->
-    {QName, VHost, Owner} = {amqqueue:get_name(Q), amqqueue:get_vhost(Q), amqqueue:get_exclusive_owner(Q)},
-    {Durable, AutoDelete} = {amqqueue:is_durable(Q), amqqueue:is_auto_delete(Q)},
-    Asked = #'queue.declare'{durable = Durable, exclusive = is_pid(Owner), auto_delete = AutoDelete,
-                             arguments = amqqueue:get_arguments(Q)},
-    delayed_exchange_guard:check_method(Asked),
-    #'queue.declare'{arguments = Given} =
-        case plugin_parts:runs(quorum_compat) of true -> quorum_compat:declare(Asked, QName); false -> Asked end,
-    Args = rabbit_amqqueue:augment_declare_args(VHost, Durable, is_pid(Owner), AutoDelete, Given),
-    amqqueue:new(QName, none, Durable, AutoDelete, Owner, Args, VHost, amqqueue:get_options(Q),
-                 rabbit_amqqueue:get_queue_type(Args)).
-
-consumer_arguments(Q, Args) ->
-    case is_stomp() andalso plugin_parts:runs(quorum_compat) of
-        true -> quorum_compat_consumers:admit(amqqueue:get_name(Q), false, Args);
-        false -> Args
-    end.
-
-is_stomp() -> case get('$initial_call') of {rabbit_stomp_reader, _, _} -> true; _ -> false end.

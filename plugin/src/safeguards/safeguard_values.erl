@@ -31,7 +31,7 @@ consume(Consume, Q, #{args := Args} = Spec, State) ->
     case rabbit_misc:table_lookup(Args, <<"x-stream-offset">>) of
         {Type, _} when Type =:= float; Type =:= double; Type =:= decimal ->
             {error, precondition_failed, "x-stream-offset must be an integer, a timestamp or a string, not a ~ts", [Type]};
-        _ -> Consume(Q, Spec#{args := lists:map(fun argument/1, safeguard_declarations:consumer_arguments(Q, Args))}, State)
+        _ -> Consume(Q, Spec#{args := lists:map(fun argument/1, safeguard_stomp:consumer_arguments(Q, Args))}, State)
     end;
 consume(Consume, Q, Spec, State) -> Consume(Q, Spec, State).
 

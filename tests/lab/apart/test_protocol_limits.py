@@ -245,6 +245,15 @@ def test_a_full_queue_closes_a_stomp_connection_without_a_receipt(broker, capped
         assert (answers[-1], answers.count("RECEIPT")) == (CLOSED, depth(channel, "full"))
 
 
+@pytest.mark.expects_crash("rabbit_stomp_reader")
+def test_a_deleted_user_loses_its_stomp_connection(broker):
+    name = team(broker, "dismissed")
+    with stomp(name) as client:
+        eventually(lambda: broker.api("GET", f"vhosts/{name}/connections"))
+        broker.api("DELETE", f"users/{name}")
+        assert CLOSED in [client.answer(10), client.answer(10)]
+
+
 def test_a_stream_keeps_no_more_than_the_cap_whatever_it_asks_for(broker, capped):
     with stream(capped) as client:
         assert client.create("events", {"max-length-bytes": str(100 * MIB)}) == 1
