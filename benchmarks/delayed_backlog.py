@@ -141,7 +141,7 @@ class Backlog:
     def _load(self, name: str, rate: float, share: float = 1) -> Load:
         """Due at `rate` a second, once all should have been published."""
         count = int(self._count * share)
-        at = time.time() + 15 + 1.8 * count / self._publishing
+        at = time.time() + 15 + 2 * count / self._publishing
         return Load(name, count, (0, 0), due=(at, at + count / max(rate, 1)), destinations=1, patience=count / 200)
 
     def _run(self, load: Load, meanwhile: Callable[[], None] | None = None, *, declared: bool = True) -> Result:

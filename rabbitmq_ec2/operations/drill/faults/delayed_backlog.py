@@ -11,22 +11,26 @@ from rabbitmq_ec2.operations.errors import OperationError
 
 NAME = "drill-backlog"
 
-COUNT, SAMPLE = 100_000, 20_000
+COUNT = 100_000
+
+PUBLISH_SECONDS, BURST_SECONDS = 45.0, 10.0
+"""For the backlog that measures the capacity: the time until it comes due, and within which all of it does."""
 
 LATE_SECONDS = 1.0
 """The lateness that 99% of the messages must not exceed."""
 
 
 def delayed_backlog(cluster: WatchedCluster, _: Options) -> None:
-    """A sample that is due all at once measures the rates. The backlog then comes due at half of the delivery rate."""
-    broker, at = broker_of(cluster.deployment), time.time() + 30
+    """One backlog comes due faster than it can be delivered, and a second one at half of that delivery rate."""
+    broker, at = broker_of(cluster.deployment), time.time() + PUBLISH_SECONDS
     addresses = [replace(address_of(cluster.deployment), vhost=NAME)]
     broker.change("PUT", f"vhosts/{NAME}", {})
     try:
-        sample = run(addresses, Load(NAME, SAMPLE, (0, 0), due=(at, at + 1)))
-        rate, at = sample.delivery_rate / 2, time.time() + 10 + 1.5 * COUNT / sample.rate
+        load = Load(NAME, COUNT, (0, 0), due=(at, at + BURST_SECONDS))
+        sample = run(addresses, load)
+        rate, at = sample.delivery_rate / 2, time.time() + 10 + 2 * COUNT / sample.rate
         cluster.mark(f"publishing {COUNT:,} messages that come due at {rate:,.0f} a second")
-        result = run(addresses, Load(NAME, COUNT, (0, 0), due=(at, at + COUNT / rate)))
+        result = run(addresses, replace(load, due=(at, at + COUNT / rate)))
     finally:
         broker.change("DELETE", f"vhosts/{NAME}", None, timeout=60)
     late, lost, twice = result.late_ms(0.99) / 1000, sample.lost + result.lost, len(sample.twice) + len(result.twice)
