@@ -168,7 +168,8 @@ class Backlog:
         def watch() -> None:
             while not done.wait(5):
                 with suppress(Unreachable):
-                    found.extend(node.get("mem_used", 0) for node in self._broker.get("nodes?columns=mem_used", list))
+                    nodes = self._broker.get("nodes?columns=name,mem_used", list)  # a node without any column is a list
+                    found.extend(node.get("mem_used", 0) for node in nodes)
 
         threading.Thread(target=watch, daemon=True).start()
         try:
