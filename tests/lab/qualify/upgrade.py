@@ -56,7 +56,8 @@ def test_the_nodes_are_upgraded_under_traffic_and_keep_their_messages(lab):
         lab.host(nodes[0].instance_id).run(["rabbitmqctl", "enable_feature_flag", "all"], 300)
 
     shutil.copy(PROJECT / "candidate.yaml", PROJECT / f"environments/{lab.environment.name}.yaml")
-    versions = load_environment(lab.environment.name, PROJECT / "environments").versions
+    lab.environment = load_environment(lab.environment.name, PROJECT / "environments")
+    versions = lab.environment.versions
     with under_traffic(lab, "traffic"):
         make("deploy", limit_seconds=2400)
 
