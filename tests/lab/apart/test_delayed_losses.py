@@ -37,7 +37,7 @@ def publish(brokers: Brokers, name: str, longest: int) -> None:
         channel.queue_declare(name, durable=True)
         channel.queue_bind(name, name)
         for number in range(COUNT):
-            headers = {"x-delay": random.randrange(longest)}
+            headers = {"x-delay": random.randrange(1, longest)}
             channel.basic_publish(
                 name, "", str(number).encode(), pika.BasicProperties(headers=headers, delivery_mode=2)
             )
