@@ -2,10 +2,10 @@
 -module(safeguard_stomp).
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
 -export([is_native/0, is_stomp/0, as_by_channel/1, consumer_arguments/2]).
--export([infos/3, handle_info/3, handle_queue_actions/3]).
+-export([infos/3, handle_info/3, handle_queue_actions/3, create_queue/3]).
 
 -guards([{rabbit_stomp_reader, infos, 2}, {rabbit_stomp_reader, handle_info, 2},
-         {rabbit_stomp_processor, handle_queue_actions, 2}]).
+         {rabbit_stomp_processor, handle_queue_actions, 2}, {rabbit_stomp_processor, create_queue, 2}]).
 
 %% Whether the installed RabbitMQ needs these guards.
 is_native() -> plugin_check:exists({rabbit_stomp_processor, handle_queue_event, 2}).
@@ -53,3 +53,15 @@ handle_queue_actions(Handle, Actions, State) ->
     [self() ! {shutdown, rabbit_misc:format("~ts refused a message", [rabbit_misc:rs(QName)])}
      || {rejected, QName, _, _} <- Actions],
     Handle(Actions, State).
+
+%% At the queue limit, RabbitMQ also refuses a queue that exists or does not count, and gives no reason. It has checked the
+%% permissions by then.
+create_queue(Create, Q, State) ->
+    maybe
+        {error, queue_limit_exceeded} ?= Create(Q, State),
+        {error, not_found} ?= rabbit_amqqueue:lookup(amqqueue:get_name(Q)),
+        case rabbit_queue_type:declare(Q, node()) of
+            {How, Declared} when How =:= new; How =:= existing -> {ok, Declared};
+            _ -> rabbit_misc:precondition_failed("the queue limit of virtual host '~ts' is reached", [amqqueue:get_vhost(Q)])
+        end
+    end.
