@@ -28,7 +28,8 @@ DETACH = ("detach", {"VolumeId": VOLUME, "InstanceId": ME})
 
 
 @pytest.fixture
-def ebs(world):
+def ebs(world, monkeypatch):
+    monkeypatch.setenv("PATH", "/usr/sbin:/sbin", prepend=":")  # blkid is not on an ordinary user's PATH on Debian
     return Ebs(world)
 
 
