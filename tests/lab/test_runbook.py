@@ -8,7 +8,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pika
 import pytest
@@ -19,8 +19,9 @@ from rabbitmq_ec2.lab.control import ask
 from rabbitmq_ec2.node.machine.paths import Paths
 from rabbitmq_ec2.operations.clients.aws import process_environment
 from rabbitmq_ec2.operations.clients.nodes import read_nodes
-from rabbitmq_ec2.operations.drill.faults.outage import MEMBER
+from rabbitmq_ec2.operations.drill.faults.outage import HANG, MEMBER
 from rabbitmq_ec2.operations.drill.faults.repairs import REPAIRS_OFF, REPAIRS_ON
+from rabbitmq_ec2.operations.drill.faults.service import BREAKAGES
 from tests.lab.amqp_client import connected, consume, publish
 from tests.lab.apart.checkouts import under_traffic
 from tests.lab.apart.test_alarms import break_off_rotation, until
@@ -36,12 +37,8 @@ COMMANDS = {
     for line in code(PROJECT / "docs/runbook.md")
     if line.startswith(ON_A_NODE + ELSEWHERE)
 }
-NOT_RUN = {
-    "aws ssm start-session --target INSTANCE",
-    "aws ec2 describe-volume-status --volume-ids VOLUME",
-    "aws lambda get-function-configuration --function-name CLUSTER-rotation --query LoggingConfig.LogGroup",
-}
-"""This lab has no Session Manager and no data volumes, and its emulator does not return a function's log group."""
+NOT_RUN = {"aws ssm start-session --target INSTANCE", "aws ec2 describe-volume-status --volume-ids VOLUME"}
+"""The lab emulates neither Session Manager nor EC2's status checks of volumes."""
 
 STOP_WORKER = """
 Workers = gen_server:call(delayed_exchange_manager, all),
@@ -108,12 +105,22 @@ def test_the_commands_that_only_read(operator):
     assert "ready" in operator.run("logs NODE --since", NODE=name)
     assert "Server startup complete" in operator.run("logs NODE --service rabbitmq", NODE=name)
     assert "is ready" in operator.run("logs NODE --service boot", NODE=name)
-    assert "fully booted" in operator.run("check_running", host)
-    assert "/usr" in operator.run("du -xh", host)
-    with operator.channel():
-        until(lambda: "administrator" in operator.run("list_connections", host))
+    host.run(["sh", "-c", "mkdir /var/log/hog && fallocate --length 1G /var/log/hog/file"])
+    assert "/var/log/hog" in operator.run("du -xh", host)
+    host.run(["rm", "-r", "/var/log/hog"])
+    with ExitStack() as leaked:
+        for _ in range(20):
+            leaked.enter_context(operator.channel())
+        until(lambda: operator.run("list_connections", host).count("administrator") >= 20)
     until(lambda: "no metrics" not in operator.run("capacity --since 1h", exits=(0, 4)))
     assert "MiB/s" in operator.run("capacity --since 1d")
+
+
+def test_brokers_whose_health_checks_hang_are_seen_to_run(operator, lab):
+    hosts = operator.hosts.values()
+    operator.everywhere(HANG % 60)
+    until(lambda: not any(node.is_ready for node in read_nodes(lab.deployment)))
+    assert all("fully booted" in operator.run("check_running", host) for host in hosts)
 
 
 def test_a_queue_without_a_leader_shows_its_members_and_returns_with_its_messages(operator):
@@ -223,17 +230,31 @@ def test_a_stopped_agent_and_a_consul_without_a_leader_are_started(operator, lab
 
 def test_an_interrupted_rotation_is_resumed_and_a_backup_taken(operator, lab):
     break_off_rotation(lab, "monitoring")
+    group = operator.run("get-function-configuration").strip().strip('"')
+    assert lab.deployment.aws.logs.describe_log_groups(logGroupNamePrefix=group)["logGroups"]
     operator.run("rotate SECRET", SECRET="monitoring")
     operator.run("new secrets", exits=(0, 1))  # as grep does without a match
     assert "interrupted" not in operator.status()
     assert "messages" in operator.run("backup create")
 
 
-def test_a_node_is_replaced_and_a_deployment_changes_nothing(operator, lab):
+def test_a_failing_probe_is_ended_by_a_restart_or_a_replacement_and_a_deployment_changes_nothing(operator, lab):
     name, old = next(iter(operator.hosts.items()))
+
+    def break_dead_lettering():
+        for expression in (REPAIRS_OFF, BREAKAGES["dead-lettering"].begin):
+            old.run(["rabbitmqctl", "eval", expression])
+        until(lambda: "dead-lettering" in operator.status())
+
     with under_traffic(lab, "beside-a-replacement"):
+        break_dead_lettering()
+        operator.run("restart rabbitmq-server", old)
+        until(lambda: "dead-lettering" not in operator.status())
+        wait_until_ready(lab, lambda _: True)
+        break_dead_lettering()
         operator.run("node terminate", NODE=name)
         wait_until_ready(lab, lambda nodes: nodes[0].instance_id != old.spec.instance_id)
+        until(lambda: "dead-lettering" not in operator.status())
         hosts = [host.spec.instance_id for host in operator.hosts.values()]
         operator.run("rabbitmq-ec2 deploy")
     assert [host.spec.instance_id for host in operator.hosts.values()] == hosts

@@ -24,7 +24,7 @@ from rabbitmq_ec2.lab.emulator.iam.actions import Resource
 from rabbitmq_ec2.lab.emulator.iam.authorization import check
 from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT, Caller, instance_credentials
 from rabbitmq_ec2.lab.emulator.iam.policies import Principal
-from rabbitmq_ec2.lab.emulator.overrides import replaces
+from rabbitmq_ec2.lab.emulator.overrides import around, completes, replaces
 from rabbitmq_ec2.lab.emulator.refusals import Refused
 
 log = logging.getLogger("lab.emulator")
@@ -148,6 +148,18 @@ def _invoke(self: LambdaBackend, name: str, _: str, body: Any, headers: Any, __:
     return b""
 
 
+@completes(LambdaFunction)
+def _keep_logging(function: Any, properties: dict[str, Any]) -> None:
+    function.lab_logging = properties.get("LoggingConfig", {})
+
+
+@around(LambdaFunction, "get_configuration")
+def _with_logging(original: Any, self: Any, /, *positional: Any, **named: Any) -> dict[str, Any]:
+    """https://docs.aws.amazon.com/lambda/latest/api/API_LoggingConfig.html"""
+    default = {"LogFormat": "Text", "LogGroup": f"/aws/lambda/{self.function_name}"}
+    return {**original(self, *positional, **named), "LoggingConfig": default | getattr(self, "lab_logging", {})}
+
+
 def update_function(function: LambdaFunction, properties: dict[str, Any]) -> None:
     """Apply a changed template. moto would take inline source code for an archive."""
     code = properties["Code"]
@@ -155,6 +167,7 @@ def update_function(function: LambdaFunction, properties: dict[str, Any]) -> Non
         code = {"ZipFile": base64.b64encode(function._create_zipfile_from_plaintext_code(code["ZipFile"]))}
     function.update_configuration(properties)
     function.update_function_code(code)
+    _keep_logging(function, properties)
 
 
 def call_what_is_due(region: str, minute: int) -> None:
