@@ -128,9 +128,8 @@ benchmark: ## time deployment and synthesis
 	@./setup.sh lab
 	@$(PYTHON) benchmarks/deploy.py
 
-benchmark-recovery: setup ## time recovery, rolls and random faults; erases ENV's lab and takes an hour
-	@$(PYTHON) -m benchmarks.recovery --env $(ENV)
-	@$(CLI) drill roll roll-undrained lose-one random --env $(ENV)
+benchmark-recovery: setup ## time recovery, rolls and random faults in ENV's lab; takes an hour
+	@$(CLI) drill roll roll-undrained lose-one lose-two lose-three random --env $(ENV)
 
 benchmark-messaging: setup ## measure inbox and outbox overhead in ENV's lab
 	@$(PYTHON) -m benchmarks.messaging --env $(ENV)

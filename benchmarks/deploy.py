@@ -85,7 +85,6 @@ def main() -> None:
     row("make destroy", seconds("make", "destroy"), 30)
     row("synth of an app with one empty stack", empty, empty)
     row("synth of one environment", ours, 1.3 * empty + 1.5)
-    row("unit and synth tests", seconds("make", "unit"), 30)
     console.print(table)
 
 

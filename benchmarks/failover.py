@@ -20,7 +20,7 @@ from rich.table import Table
 
 from benchmarks.failover_bench import Bench
 from benchmarks.failover_cases import CASES, HELPERS
-from benchmarks.recovery import say
+from benchmarks.progress import say
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.lab.system import LabError
 from rabbitmq_ec2.operations.clients.deployment import Deployment

@@ -14,7 +14,7 @@ import pika
 
 from benchmarks.failover_bench import LIMIT_SECONDS, NEVER, Bench, longest
 from benchmarks.idle_queues import IdleQueues
-from benchmarks.recovery import say
+from benchmarks.progress import say
 from rabbitmq_ec2.lab.hosts.host import Host
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.table import NodeTable

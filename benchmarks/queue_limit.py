@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 
 from benchmarks.idle_queues import IdleQueues
-from benchmarks.recovery import say
+from benchmarks.progress import say
 from rabbitmq_ec2.lab.hosts.host import Host
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.lab.system import LabError

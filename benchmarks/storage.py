@@ -29,7 +29,7 @@ import yaml
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.recovery import LIMIT, recovery, say
+from benchmarks.progress import say
 from rabbitmq_ec2.lab.efs.faults import NodeStorage
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.lab.system import LabError
@@ -54,6 +54,9 @@ SECONDS = 8.0
 
 CONFIRMS, RECOVERY = "confirms/s, one in flight", "recovery from the launch, s"
 GOALS = {CONFIRMS: "at least 2", RECOVERY: "at most 1"}
+
+LIMIT = 300.0
+"""Seconds a recovery may take before it counts as never."""
 
 REPLACE_AFTER = 35.0
 """Seconds. A sooner replacement waits for Consul to accept its address, which would hide the storage's part."""
@@ -111,6 +114,16 @@ def deployed(project: Path, environment: Environment) -> Iterator[None]:
         yield
     finally:
         run_command(lab.command("down"), 300)
+
+
+def recovery(cluster: WatchedCluster) -> float:
+    """Seconds from the last launch until all but the leaders' balance holds; infinite after `LIMIT`."""
+    launched = max(cluster.first_seen.values())
+    reached = cluster.wait_healthy(LIMIT, ignored=["leaders"])
+    if reached.missing:
+        say(f"did not recover: {'; '.join(reached.missing.values())}")
+        return float("inf")
+    return max(since for name, since in reached.since.items() if since and name != "leaders") - launched
 
 
 def measure(environment: Environment, rounds: int) -> dict[str, list[float]]:

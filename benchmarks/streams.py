@@ -18,6 +18,7 @@ from dataclasses import replace
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.progress import say
 from benchmarks.stock_brokers import OURS, SETTLED_SECONDS, Hosts, patiently
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.operations.clients.deployment import Deployment
@@ -43,11 +44,6 @@ COLUMNS = ("confirmed/s", "99 % ms", "broker µs", "client µs", "bytes", "lost"
 
 LISTENERS = r"^(listeners|ssl_options|management\.(ssl|tcp)|stream\.(listeners|advertised|replication\.port))"
 """What the load balancers need in any configuration."""
-
-
-def say(words: str) -> None:
-    """Progress."""
-    print(f"  {words}", file=sys.stderr, flush=True)
 
 
 def measure(deployment: Deployment, plan: Plan) -> tuple[list[str], list[str]]:
