@@ -17,6 +17,7 @@ ROUTINE = {
     r"bad_return_from_state_f.*snapshots/\S+ file already exists": "the same for a follower, which then restarts",
     r"(noconnection|badkey).*ra_server_proc,send_snapshots": "Ra repeats a snapshot if its receiver or log is gone",
     r"request process \S+ exit with reason noconnection$": "a management request waits for a node that is lost",
+    r"tls_dyn_connection_sup.*reason: killed.*tls_sender.*priority,max": "SIGTERM ends the TLS connections to peers",
 }
 """What stock RabbitMQ logs when a node or replica starts, stops or is lost, and why it does no harm."""
 

@@ -141,6 +141,12 @@ def test_lab_tests_see_each_crash_once_and_a_pattern_lasts_as_long_as_its_cluste
     assert "1 x b1: supervisor: {local,plugin_part_failover}" in broker_logs.describe(watched.unexpected([]))
 
 
+@pytest.mark.parametrize(("options", "is_routine"), [("{spawn_opt,[{priority,max}]}", True), ("", False)])
+def test_a_stop_may_kill_the_tls_sender_of_a_peer_but_not_of_a_client(options, is_routine):
+    report = ["supervisor: {<0.247.0>,tls_dyn_connection_sup}", "reason: killed", f"tls_sender,start_link,[[{options}"]
+    assert Crash("node", [report]).is_expected() is is_routine
+
+
 @pytest.mark.parametrize(("reason", "is_routine"), [("{error,ra_command_failed}", True), ("badarg", False)])
 def test_a_dead_letter_worker_may_lose_its_queue_while_it_starts(reason, is_routine):
     own = ["crasher:", "initial call: rabbit_fifo_dlx_worker:init/1", f"exception exit: {reason}"]

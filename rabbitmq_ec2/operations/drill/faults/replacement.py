@@ -2,7 +2,7 @@
 
 import time
 
-from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
+from rabbitmq_ec2.operations.drill.cluster import READY_LIMIT, WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Options
 from rabbitmq_ec2.operations.drill.faults.loss import chosen_nodes
 from rabbitmq_ec2.operations.errors import OperationError
@@ -107,7 +107,7 @@ def two_alive(cluster: WatchedCluster, _: Options) -> None:
     try:
         cluster.wait_replaced(node, old)
         cluster.wait_until(
-            "the successor to wait at the fence", lambda view: at_the_fence in view.nodes[node].progress, 60
+            "the successor to wait at the fence", lambda view: at_the_fence in view.nodes[node].progress, READY_LIMIT
         )
         cluster.mark("the successor waits at the fence")
         time.sleep(20)
