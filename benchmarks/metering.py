@@ -2,7 +2,8 @@
 
     python -m benchmarks.metering --env local
 
-Needs an idle, deployed lab. Publishes to one quorum queue, which is consumed at once.
+Needs an idle, deployed lab on the NFS model, where `drill lose-one` leaves it. Without that, ext4's metadata doubles
+the metered size of a small fsync. Publishes to one quorum queue, which is consumed at once.
 """
 
 import argparse
