@@ -129,7 +129,7 @@ figures(QName) ->
     Messages = ets:lookup_element(queue_coarse_metrics, QName, 4, 0),
     Infos = ets:lookup_element(queue_metrics, QName, 2, []),
     #{messages_delayed => Messages,
-      last_delayed_at => proplists:get_value(last_delayed_at, Infos, 0),
+      last_delayed_at => delayed_exchange_time:due_by(proplists:get_value(last_delayed_at, Infos, 0)),
       delayed_late_ms => delayed_exchange_manager:late(QName)}.
 
 %% Publishes the delivery lateness as a gauge, if RabbitMQ's Prometheus plugin is enabled.

@@ -1,7 +1,7 @@
 %% Computes delays, redelivery times and retry times. All values are in milliseconds, and times are Unix times.
 -module(delayed_exchange_time).
 -compile({no_auto_import, [now/0]}).
--export([now/0, bounded/1, deadline/1, delay/1, other_delay/1, return/1, near/1, retry/1, paced_retry/2]).
+-export([now/0, bounded/1, deadline/1, delay/1, other_delay/1, return/1, due_by/1, near/1, retry/1, paced_retry/2]).
 
 %% The delay queue redelivers a message at the last full second that is at least EARLY before its due time. So one command
 %% covers all that are due within a second, and none is late. The worker holds them for the remaining time.
@@ -47,6 +47,10 @@ other_delay(Typed) ->
 near(Due) -> Due - now() < ?NEAR.
 
 return(Due) -> (min(Due, now() + ?LONGEST_HOLD) - ?EARLY) div ?TOGETHER * ?TOGETHER.
+
+%% By when the messages that return at this time are due. A queue that holds none has no such time.
+due_by(Return) when is_integer(Return), Return > 0 -> Return + ?EARLY + ?TOGETHER;
+due_by(None) -> None.
 
 %% When to retry a queue that refused a message: after 1, 2, 4 ... 32 s, counted from the message's due time.
 retry(Due) ->

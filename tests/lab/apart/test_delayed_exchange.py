@@ -392,7 +392,7 @@ def test_the_management_api_tells_how_many_wait(broker: Brokers, channel: Blocki
     time.sleep(7)  # RabbitMQ counts every five seconds
     found = broker.api("GET", f"exchanges/%2F/{quoted(name)}")
     assert found["messages_delayed"] == 3
-    assert until - 3 < found["last_delayed_at"] / 1000 < until + 1
+    assert until - 2 < found["last_delayed_at"] / 1000 <= until + 1
     assert found["delayed_late_ms"] == 0
 
 
