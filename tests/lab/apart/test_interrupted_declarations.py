@@ -69,4 +69,5 @@ def test_an_incomplete_queue_gets_its_replicas_and_a_leader(brokers, name):
 
 @pytest.mark.parametrize("name", LAST_COPIES)
 def test_blank_replicas_never_outvote_one_that_holds_messages(brokers, name):
-    assert states(brokers, name) == ["leader" if name == "running" else "noproc", "noproc", "noproc"]
+    """A stopped replica is restarted, and then waits in vain for votes."""
+    assert states(brokers, name) == sorted(["leader" if name == "running" else "pre_vote", "noproc", "noproc"])
