@@ -17,6 +17,8 @@ from rabbitmq_ec2.cluster.errors import Unreachable
 
 FAR_TIMER = "erlang.start_timer.*ra_server"
 """The crash report of a queue whose deadline overflows a timer."""
+UNLISTABLE = (r"request_process.*invalid_byte.*thoas_encode", "rabbit_mgmt_format:pack_binding_props")
+"""The crash reports of management requests that list such objects."""
 
 LATIN_1 = b"caf\xe9"
 TEXTS = (
@@ -171,11 +173,14 @@ class OddObjects(ExitStack):
         channel = self.connect({LATIN_1: "yes", "connection_name": sized(b"S", LATIN_1)})
         channel.basic_consume("latin", print, arguments={LATIN_1: "yes"})
 
-    def crash(self, queue):
-        """Each leader of this queue fails to start the consumer's timer."""
-        self.call("queue_declare", queue, durable=True, arguments={"x-consumer-timeout": 2**63 - 1})
-        self.call("basic_consume", queue, print)
-        self.call("basic_publish", "", queue, b"")
+    def crash(self, queue, evaluate):
+        """No known value crashes a queue, so this stops its replicas as Ra would, and turns their restarts off."""
+        self.call("queue_declare", queue, durable=True)
+        evaluate(
+            "Nodes = rabbit_nodes:list_running(),"
+            "erpc:multicall(Nodes, application, set_env, [rabbitmq_quorum_delayed_exchange, off, [quorum_repair]]),"
+            f"[ok = ra:stop_server(quorum_queues, {{'{self.parameters.virtual_host}_{queue}', N}}) || N <- Nodes]."
+        )
 
     def name(self):
         return self.random.choice(TEXTS) + self.random.choice(("", str(self.random.randrange(100))))

@@ -17,12 +17,12 @@ from rabbitmq_ec2.operations.clients.deployment import Credentials
 from rabbitmq_ec2.operations.clients.nodes import read_nodes
 from tests.lab.amqp_client import consume, publish
 from tests.lab.deployed import copy_project, wait_until_ready
-from tests.lab.odd_objects import FAR_TIMER, OddObjects
+from tests.lab.odd_objects import UNLISTABLE, OddObjects
 from tests.lab.test_identity import operations
 from tests.lab.test_rotation import until
 from tests.lab.test_teams import Teams
 
-pytestmark = [pytest.mark.lab, pytest.mark.drill]
+pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.expects_crash(*UNLISTABLE)]
 
 SEED = int(os.environ.get("SEED", "1"))
 
@@ -107,10 +107,9 @@ def test_no_agent_task_fails_and_status_names_the_objects(teams, lab):
     assert "unexpected error" not in succeeds(lab, "logs")
 
 
-@pytest.mark.expects_crash(FAR_TIMER)
 def test_a_node_drains_and_its_replacement_becomes_ready_beside_a_crashed_queue(teams, lab):
-    teams.odd.crash("doomed")
-    until(lambda: ["odd", "doomed"] in lab.status()["broker"]["crashed"], 90)
     old = read_nodes(lab.deployment)[0]
+    teams.odd.crash("doomed", lambda expression: lab.host(old.instance_id).run(["rabbitmqctl", "eval", expression]))
+    until(lambda: ["odd", "doomed"] in lab.status()["broker"]["crashed"], 90)
     succeeds(lab, "node", "terminate", old.name, "--yes")
     wait_until_ready(lab, lambda nodes: nodes[0].instance_id != old.instance_id)

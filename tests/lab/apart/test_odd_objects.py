@@ -31,10 +31,10 @@ from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
 from rabbitmq_ec2.operations.status.unlistable import unlistable_warnings
 from tests.lab.apart.brokers import AMQP, API, plain_brokers
 from tests.lab.migration import side_of
-from tests.lab.odd_objects import FAR_TIMER, LATIN_1, Field, OddObjects, sized, typed_fields
+from tests.lab.odd_objects import LATIN_1, UNLISTABLE, Field, OddObjects, sized, typed_fields
 from tests.lab.test_rotation import until
 
-pytestmark = [pytest.mark.lab, pytest.mark.drill]
+pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.expects_crash(*UNLISTABLE)]
 
 SEEDS = [int(seed) for seed in os.environ.get("SEEDS", "1,2").split(",")]
 ATTEMPTS = 120
@@ -147,12 +147,11 @@ def test_the_agent_the_drain_check_and_status_work_beside_any_objects(cluster, s
         assert_drafts(cluster, tmp_path)
 
 
-@pytest.mark.expects_crash(FAR_TIMER)
-def test_a_queue_that_its_own_argument_crashes_is_known_and_can_be_deleted(cluster):
+def test_a_crashed_queue_is_known_and_can_be_deleted(cluster):
     broker = api(cluster)
     agent_pass(cluster, odd=TEAM)
     with odd_objects(0, cluster) as odd:
-        odd.crash("doomed")
+        odd.crash("doomed", cluster.evaluate)
         until(lambda: crashed_queues(broker.quorum_statuses()) == critical(broker) == {("odd", "doomed")}, 90)
         until(lambda: not CatchUp().behind(broker, broker.quorum_queues()), 30)
     broker.change("DELETE", "queues/odd/doomed", None, timeout=90)
