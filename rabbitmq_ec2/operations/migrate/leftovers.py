@@ -26,6 +26,7 @@ def full_queues(
 
     Statistics are seconds old, and 0 just after a leader change, so an empty queue without consumers is also peeked at.
     No other is: before RabbitMQ 4.3, peeks count toward the delivery limit (`return_one`, rabbit_fifo.erl).
+    A stream refuses a peek, so its count stands.
     """
     found: dict[Place, int] = {}
     for place, count in view.messages.items():
@@ -34,7 +35,7 @@ def full_queues(
         # A delay queue has an internal consumer that the API does not list, and it must stay the only one.
         is_consumed = view.consumers.get(place) or place[1].startswith(DELAYED)
         try:
-            if count or (not is_consumed and side.broker.peek(*place)):
+            if count or (not is_consumed and place not in view.streams and side.broker.peek(*place)):
                 found[place] = max(count, 1)
         except (Rejected, ServerError) as error:
             if unchecked is None:

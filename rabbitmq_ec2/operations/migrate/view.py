@@ -1,7 +1,7 @@
 """What one cluster shows at one moment: its queues, and who is connected and consumes."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -57,6 +57,7 @@ class View:
     consumers: Mapping[Place, Sequence[Connection]]
     """Without those of the migration itself."""
     connections: Sequence[Connection]
+    streams: Collection[Place] = ()
 
     def of(self, name: str, service: Service) -> list[Connection]:
         """The service's connections."""
@@ -65,7 +66,7 @@ class View:
 
 def look(side: Side) -> View:
     """Four requests, whatever the number of queues. Raises Unreachable."""
-    queues = side.broker.get("queues?columns=vhost,name,messages", list)
+    queues = side.broker.get("queues?columns=vhost,name,type,messages", list)
     exchanges = side.broker.get("exchanges?columns=vhost,name,message_stats.publish_in", list)
     connections = {
         item["name"]: Connection.of(item) for item in side.broker.get("connections", list) if item.get("user")
@@ -83,6 +84,7 @@ def look(side: Side) -> View:
         incoming={_place(item): _count(item, "publish_in") for item in exchanges},
         consumers=consumers,
         connections=[connection for connection in connections.values() if not connection.is_ours],
+        streams={_place(item) for item in queues if item.get("type") == "stream"},
     )
 
 

@@ -22,6 +22,7 @@ MIGRATION = Migration(
 
 def test_only_a_queue_that_seems_empty_is_looked_into() -> None:
     api = FakeApi(queues=[queue("counted", 5), queue("miscounted"), queue("empty"), queue("consumed")])
+    api.lists["queues"].append(queue("stream") | {"type": "stream"})
     api.lists["consumers"] = [consumer("consumed")]
     api.messages = {"miscounted", "consumed"}
     side = api.side("source")
