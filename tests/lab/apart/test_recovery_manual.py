@@ -82,6 +82,7 @@ class Site:
         trust = pika.SSLOptions(ssl.create_default_context(cafile=lab.paths.state / "pki/ca.pem"), endpoint.hostname)
         credentials = pika.PlainCredentials(login.username, login.password)
         at = pika.ConnectionParameters(endpoint.hostname, endpoint.port, vhost, credentials, ssl_options=trust)
+        at.connection_attempts = 10  # the load balancer takes 15 s to notice a lost node
         with pika.BlockingConnection(at) as connection:
             yield connection.channel()
 
