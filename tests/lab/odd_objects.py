@@ -17,8 +17,12 @@ from rabbitmq_ec2.cluster.errors import Unreachable
 
 FAR_TIMER = "erlang.start_timer.*ra_server"
 """The crash report of a queue whose deadline overflows a timer."""
-UNLISTABLE = (r"request_process.*invalid_byte.*thoas_encode", "rabbit_mgmt_format:pack_binding_props")
-"""The crash reports of management requests that list such objects."""
+UNLISTABLE = (
+    "request_process.*invalid_byte.*thoas_encode",
+    "rabbit_mgmt_format:pack_binding_props",
+    "request_process.*list_to_binary.*in call from rabbit_mgmt_util",
+)
+"""The crash reports of management requests that list such objects, or name one in a refusal."""
 
 LATIN_1 = b"caf\xe9"
 TEXTS = (
