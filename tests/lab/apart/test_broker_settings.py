@@ -170,7 +170,7 @@ def test_a_team_opts_in_to_queue_alarms_without_a_roll(project):
             assert time.monotonic() < deadline, project.run("lab", "alarms", "--env", NAME)
             time.sleep(5)
     assert {one["to"] for one in mails} == {"shop@example.com"}
-    seen = {re.search(r"Queue (\w+).*\[(\d+)\]", one["text"], re.DOTALL).groups() for one in mails}
+    seen = {re.search(r"Queue (\w+).*\[(\d+)\.0 ", one["text"], re.DOTALL).groups() for one in mails}
     assert seen == {("jobs", "7"), ("jobs", "1"), ("gone", "0")}
     assert [node.instance_id for node in read_nodes(lab.deployment)] == [node.instance_id for node in before]
     assert "QueueDepth" not in project.run("status", "--env", NAME)
@@ -198,6 +198,7 @@ def test_a_draft_of_the_running_cluster_deploys_and_changes_nothing(project):
     api.change("DELETE", "users/bills", None)
     project.settings |= draft
     project.deploy()
+    draft["virtual_hosts"]["legacy"] |= {"max_channels": 4000, "max_consumers": 2000}  # from virtual_host_limits
     assert yaml.safe_load(project.run("draft-teams", "--env", NAME, "--topology")) == draft
 
 
