@@ -42,7 +42,8 @@ private = ec2.SubnetConfiguration(name="Private", subnet_type=ec2.SubnetType.PRI
 vpc = ec2.Vpc(stack, "Vpc", ip_addresses=ec2.IpAddresses.cidr("{CIDR}"), subnet_configuration=[private])
 for key, arn in file["broker"].get("secret_arns", {{}}).items():
     file["broker"]["secret_arns"][key] = cdk.CfnParameter(stack, "Secret", default=arn).value_as_string
-settings = {{key: file.get(key, {{}}) for key in ("cluster_name", "access", "broker", "virtual_hosts", "users")}}
+keys = ("cluster_name", "access", "broker", "virtual_hosts", "virtual_host_limits", "users")
+settings = {{key: file.get(key, {{}}) for key in keys}}
 RabbitMqCluster(stack, "Broker", vpc=vpc, settings=settings)
 app.synth()
 """
