@@ -280,7 +280,10 @@ def test_the_series_does_not_change_together_with_a_release_before_0_4(account):
 def agent(account, disabled_flags):
     """The node agent's task, with a broker that has these feature flags disabled."""
     broker = SimpleNamespace(
-        disabled_feature_flags=lambda: disabled_flags, quorum_queues=list, get=lambda *_: {"rabbitmq_version": "4.3.6"}
+        disabled_feature_flags=lambda: disabled_flags,
+        quorum_queues=list,
+        quorum_statuses=dict,
+        get=lambda *_: {"rabbitmq_version": "4.3.6"},
     )
     task, stop = AnswerUpgradeCheck(SimpleNamespace(table=account.table(), broker=lambda _: broker)), threading.Event()
 

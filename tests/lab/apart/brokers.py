@@ -191,6 +191,7 @@ class Brokers:
     def evaluate(self, expression: str, number: int = 1) -> str:
         """Have a broker evaluate Erlang."""
         link = ["-start_epmd", "false", "-dist_listen", "false", "-erl_epmd_port", str(self.port(DISTRIBUTION, number))]
+        link += ["-kernel", "net_tickintensity", "60"]  # a tick a second, or the broker disconnects a long call
         client = ["erl", "+S", "1", "+sbwt", "none", "-noinput", "-sname", f"test{uuid4().hex}@localhost", *link]
         arguments = ["-setcookie", "brokers", "-eval", EVALUATE, "-extra", f"b{number}@localhost"]
         command = ["env", "LC_ALL=C.UTF-8", *client, *arguments, expression.encode().hex()]
