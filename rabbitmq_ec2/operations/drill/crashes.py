@@ -16,6 +16,7 @@ ROUTINE = {
     r"file already exists.*\{ra_snapshot,delete,2": "NFS keeps an old snapshot's directory while that is being sent",
     r"bad_return_from_state_f.*snapshots/\S+ file already exists": "the same for a follower, which then restarts",
     r"(noconnection|badkey).*ra_server_proc,send_snapshots": "Ra repeats a snapshot if its receiver or log is gone",
+    r"badmatch, ?\{timeout,.*do_add_member": "reconciliation restarts if a queue that it grows loses its majority",
     r"request process \S+ exit with reason noconnection$": "a management request waits for a node that is lost",
     r"tls_dyn_connection_sup.*reason: killed.*tls_sender.*priority,max": "SIGTERM ends the TLS connections to peers",
 }

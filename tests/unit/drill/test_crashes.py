@@ -179,3 +179,9 @@ def test_a_follower_may_restart_over_a_snapshot_that_it_has_open(error, is_routi
 )
 def test_the_sender_of_a_snapshot_may_lose_its_receiver_or_its_entries(reason, is_routine):
     assert Crash("node", [[f"{{{reason},", " [{ra_server_proc,send_snapshots,9,[]}]}"]]).is_expected() is is_routine
+
+
+@pytest.mark.parametrize(("reason", "is_routine"), [("{timeout,{q,n}}", True), ("{error,enospc}", False)])
+def test_a_queue_may_go_while_reconciliation_waits_for_its_new_replica(reason, is_routine):
+    report = ["** {{badmatch,", f"  {reason}}},", " [{rabbit_quorum_queue,do_add_member,4,"]
+    assert Crash("node", [report]).is_expected() is is_routine
