@@ -11,6 +11,7 @@ ROUTINE = {
     r"function.clause.*rabbit_mgmt_wm_(nodes.all_nodes_raw|node.find_type)": "/api/nodes fails while a node starts",
     r"rabbit_reader.*exit: channel_termination_timeout": "a closing connection gives up on a channel that is waiting",
     r"inet.tcp_close.*osiris_replica.terminate": "a stream replica that is stopping closes its TLS socket as a TCP one",
+    r"badmatch,noconnect\}.*osiris_replica_reader": "the process that feeds a stream replica ends when that is lost",
     r"ra_server_sup\}.*start_error reason: \{already_started": "a declaration finds a member of an interrupted one",
     r"dlx_worker:init/1.*exit: \{error,ra_command_failed\}": "a dead-letter worker's queue stops while that starts",
     r"file already exists.*\{ra_snapshot,delete,2": "NFS keeps an old snapshot's directory while that is being sent",

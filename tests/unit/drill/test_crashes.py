@@ -185,3 +185,9 @@ def test_the_sender_of_a_snapshot_may_lose_its_receiver_or_its_entries(reason, i
 def test_a_queue_may_go_while_reconciliation_waits_for_its_new_replica(reason, is_routine):
     report = ["** {{badmatch,", f"  {reason}}},", " [{rabbit_quorum_queue,do_add_member,4,"]
     assert Crash("node", [report]).is_expected() is is_routine
+
+
+@pytest.mark.parametrize(("reason", "is_routine"), [("noconnect", True), ("{error,eio}", False)])
+def test_the_sender_of_a_stream_may_lose_its_replica(reason, is_routine):
+    report = [f"** {{{{badmatch,{reason}}},", " [{osiris_replica_reader,maybe_send_committed_chunk_id,1,"]
+    assert Crash("node", [report]).is_expected() is is_routine
