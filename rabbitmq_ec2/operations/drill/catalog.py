@@ -88,6 +88,8 @@ class Drill:
     """`efs` or `ebs`, if the drill needs that kind of storage."""
     expected_crashes: Sequence[str] = ()
     """Regular expressions for the crash reports that the fault causes on purpose. Any other fails the drill."""
+    unwritable_nodes: int = 0
+    """How many nodes, from the first, get write errors. Their brokers fail in many ways that do not name the error."""
     rate: float = PLAN.rate
     """Messages a second from each publisher."""
 
@@ -116,12 +118,13 @@ def efs_drill(name: str, description: str, expected: str, mode: str, count: int,
         prepare=insert_file_system(count),
         clean_up=remove_file_system(count),
         expected_crashes=WRITE_ERRORS.get(mode, ()),
+        unwritable_nodes=count if mode in WRITE_ERRORS else 0,
     )
 
 
 loss_drill = partial(Drill, cuts_power=True)
-SATURATED = (r"ra_server_sup\} errorContext: shutdown_error reason: killed", r"badmatch, ?\{timeout.*do_add_member")
-"""Ra kills a replica that takes 5 s to stop, and that recovers from its log. RabbitMQ tries again to add a member."""
+SATURATED = (r"ra_server_sup\} errorContext: shutdown_error reason: killed",)
+"""Ra kills a replica that takes 5 s to stop, and that recovers from its log."""
 
 service_drill = partial(Drill, rate=2, expected_crashes=(r"shutdown_error reason: killed .*\{id,channel\}",))
 """RabbitMQ kills a channel that is still held after its client has given up."""
@@ -237,6 +240,7 @@ DRILLS: Sequence[Drill] = (
         prepare=insert_file_system(1),
         clean_up=remove_file_system(1),
         expected_crashes=WRITE_ERRORS["read-only"],
+        unwritable_nodes=1,
     ),
     Drill(
         "efs-outgrown",

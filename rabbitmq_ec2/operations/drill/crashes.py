@@ -52,6 +52,11 @@ class Crash:
         causes = _CAUSE.findall(self.text)[:3] or self.reports[0][:2]
         return f"{self.broker}: " + ", ".join(cause.strip()[:120] for cause in causes)
 
+    @property
+    def is_in_plugin(self) -> bool:
+        """Whether this project's plugin is in the reports."""
+        return self.matches(_in_plugin())
+
     def matches(self, pattern: str) -> bool:
         """Whether the regular expression occurs in `text`. Erlang wraps terms, so any whitespace is one space."""
         return re.search(pattern, " ".join(self.text.split())) is not None
@@ -60,7 +65,7 @@ class Crash:
         """Whether it matches one of `patterns`, or is ROUTINE. A crash in the plugin is never routine."""
         if any(map(self.matches, patterns)):
             return True
-        return any(map(self.matches, ROUTINE)) and not self.matches(_in_plugin())
+        return any(map(self.matches, ROUTINE)) and not self.is_in_plugin
 
 
 def find_crashes(broker: str, lines: Iterable[str]) -> list[Crash]:

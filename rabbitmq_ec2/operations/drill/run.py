@@ -91,7 +91,9 @@ def _check_logs(cluster: WatchedCluster, result: Result) -> None:
         cluster.read_logs()
     except (OperationError, BotoCoreError, ClientError) as error:
         result.failures.append(f"cannot check the brokers' logs for crashes (needs logs:FilterLogEvents): {error}")
-    if crashes := [crash for crash in cluster.crashes() if not crash.is_expected(result.drill.expected_crashes)]:
+    unwritable = cluster.names[: result.drill.unwritable_nodes]
+    checked = [crash for crash in cluster.crashes() if crash.is_in_plugin or crash.broker.split()[0] not in unwritable]
+    if crashes := [crash for crash in checked if not crash.is_expected(result.drill.expected_crashes)]:
         file = cluster.directory / "crashes.log"
         file.write_text("".join(f"{crash.broker}:\n{crash.text}\n\n" for crash in crashes))
         result.failures.append(

@@ -100,13 +100,13 @@ def test_a_routine_crash_is_expected_unless_the_plugin_is_in_it(frame):
 def drilled(tmp_path, monkeypatch):
     """The failures of a drill whose brokers logged `by_instance`, with the instances' lines interleaved."""
 
-    def failures(by_instance, expected=()):
+    def failures(by_instance, expected=(), node="mq-a", **drill):
         lines = sorted((n, one, line) for one, text in by_instance.items() for n, line in enumerate(text.splitlines()))
-        found = [(f"{n}{one}", logs.Line("", "mq-a", one, "", "rabbitmq", line)) for n, one, line in lines]
+        found = [(f"{n}{one}", logs.Line("", node, one, "", "rabbitmq", line)) for n, one, line in lines]
         if by_instance:
             monkeypatch.setattr(logs, "read", lambda *_: found)
         outcome = result()
-        outcome.drill = replace(outcome.drill, expected_crashes=expected)
+        outcome.drill = replace(outcome.drill, expected_crashes=expected, **drill)
         run._check_logs(WatchedCluster(SimpleNamespace(environment=load_environment("local")), tmp_path), outcome)
         return outcome.failures
 
@@ -118,6 +118,15 @@ def test_a_drill_fails_on_a_crash_that_it_does_not_expect_and_saves_the_report(d
     [failure] = drilled({"i-1": SERVER, "i-2": KILLED}, ["reason: killed"])
     assert "mq-a i-1: initial call: rabbit_node_monitor:init/1, exception exit: on_purpose" in failure
     assert "errorContext: child_terminated" in (tmp_path / "crashes.log").read_text()
+
+
+def test_only_stock_rabbitmq_on_a_node_that_cannot_write_may_crash_for_any_reason(drilled):
+    broken, healthy, _ = (node.name for node in load_environment("local").nodes)
+    assert drilled({"i-1": SERVER}, node=broken, unwritable_nodes=1) == []
+    assert drilled({"i-1": SERVER}, node=healthy, unwritable_nodes=1)
+    assert drilled({"i-1": SERVER}, node=broken)
+    in_plugin = f"{REQUEST}[error] <0.1019.0> (quorum_status_api.erl:22)"
+    assert drilled({"i-1": in_plugin}, node=broken, unwritable_nodes=1)
 
 
 def test_a_drill_that_cannot_read_the_logs_fails(drilled, monkeypatch):
