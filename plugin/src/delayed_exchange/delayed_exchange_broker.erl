@@ -252,7 +252,10 @@ client() -> rabbit_queue_type:init().
 %% wait for a worker on a dead node until Erlang disconnects the node, and a minute more (consumer-disconnected-timeout).
 %% That also happens if the queue's state is unreadable: messages are then late, not lost.
 consume(QName) ->
-    {ok, Q} = rabbit_amqqueue:lookup(QName),
+    Q = case rabbit_amqqueue:lookup(QName) of
+            {ok, Known} -> Known;
+            {error, not_found} -> exit({shutdown, no_queue})
+        end,
     Consumers = case quorum_compat_queue:query(Q, query_consumers) of
                     {ok, Found} -> Found;
                     unreadable -> #{};
@@ -288,8 +291,10 @@ is_among(Consumers) -> lists:any(fun(Consumer) -> element(1, Consumer) =:= self(
 
 %% Unsettled messages are requeued.
 stop_consuming(QName, Client) ->
-    {ok, Q} = rabbit_amqqueue:lookup(QName),
-    rabbit_queue_type:cancel(Q, #{consumer_tag => ?TAG, reason => remove, user => ?INTERNAL_USER}, Client).
+    maybe
+        {ok, Q} ?= rabbit_amqqueue:lookup(QName),
+        rabbit_queue_type:cancel(Q, #{consumer_tag => ?TAG, reason => remove, user => ?INTERNAL_USER}, Client)
+    end.
 
 %% Handles an event from a queue. Returns {ok, Client, News}, or {gone, News} if that queue was deleted.
 hear({queue_event, QName, Event}, Client) -> heard(rabbit_queue_type:handle_event(QName, Event, Client));

@@ -460,3 +460,12 @@ def test_nothing_is_dropped_while_the_node_does_not_know_its_exchanges(broker: B
     broker.wait()  # until it knows its users again
     with broker.channel() as channel:
         assert set(bodies(channel, name, 400)) == {str(number) for number in range(400)}
+
+
+@pytest.mark.parametrize(
+    ("call", "result"),
+    [("consume(%s)", "{'EXIT',{shutdown,no_queue}}"), ("stop_consuming(%s, none)", "{error,not_found}")],
+)
+def test_a_worker_does_not_crash_if_its_queue_is_gone_when_it_starts_or_leaves(broker, call, result):
+    gone = 'rabbit_misc:r(<<"/">>, queue, <<"amq.delayed.gone">>)'
+    assert broker.evaluate(f"catch delayed_exchange_broker:{call % gone}.") == result
