@@ -106,6 +106,12 @@ class Drill:
 WRITE_ERRORS = {"full": (r"\benospc\b",), "read-only": (r"\berofs\b",)}
 """The crashes of processes whose writes fail, by EFS failure mode."""
 
+SLOW_REPLICA = (r"ra_server_sup\} errorContext: shutdown_error reason: killed",)
+"""Ra kills a replica that takes 5 s to stop, and that recovers from its log."""
+
+HELD_CHANNEL = (r"shutdown_error reason: killed .*\{id,channel\}",)
+"""RabbitMQ kills a channel that is still held after its client has given up."""
+
 
 def efs_drill(name: str, description: str, expected: str, mode: str, count: int, seconds: float = 30) -> Drill:
     """A drill that puts EFS into a failure mode on `count` nodes for `seconds`."""
@@ -117,17 +123,13 @@ def efs_drill(name: str, description: str, expected: str, mode: str, count: int,
         storage="efs",
         prepare=insert_file_system(count),
         clean_up=remove_file_system(count),
-        expected_crashes=WRITE_ERRORS.get(mode, ()),
+        expected_crashes=WRITE_ERRORS.get(mode, SLOW_REPLICA + HELD_CHANNEL),
         unwritable_nodes=count if mode in WRITE_ERRORS else 0,
     )
 
 
 loss_drill = partial(Drill, cuts_power=True)
-SATURATED = (r"ra_server_sup\} errorContext: shutdown_error reason: killed",)
-"""Ra kills a replica that takes 5 s to stop, and that recovers from its log."""
-
-service_drill = partial(Drill, rate=2, expected_crashes=(r"shutdown_error reason: killed .*\{id,channel\}",))
-"""RabbitMQ kills a channel that is still held after its client has given up."""
+service_drill = partial(Drill, rate=2, expected_crashes=HELD_CHANNEL)
 load_drill = partial(Drill, rate=2, storage="efs", prepare=require_nfs)
 volume_drill = partial(Drill, cuts_power=True, storage="ebs")
 
@@ -294,14 +296,14 @@ DRILLS: Sequence[Drill] = (
         "the roll with 100 queues, at half of the measured capacity",
         "a drain takes at most twice an idle one; each leader moves once; confirms take at most 2 s longer",
         roll_busy,
-        expected_crashes=SATURATED,
+        expected_crashes=SLOW_REPLICA,
     ),
     load_drill(
         "roll-saturated",
         "the roll with 100 queues, at full capacity",
         "it finishes; no node is taken for lost, and no probe fails",
         roll_saturated,
-        expected_crashes=SATURATED,
+        expected_crashes=SLOW_REPLICA,
     ),
     loss_drill(
         "stop-during-replacement",

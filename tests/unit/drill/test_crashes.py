@@ -8,6 +8,7 @@ from botocore.exceptions import ClientError
 
 from rabbitmq_ec2.operations import logs
 from rabbitmq_ec2.operations.drill import run
+from rabbitmq_ec2.operations.drill.catalog import BY_NAME
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.crashes import Crash, find_crashes
 from rabbitmq_ec2.settings.load import load_environment
@@ -200,3 +201,15 @@ def test_a_queue_may_go_while_reconciliation_waits_for_its_new_replica(reason, i
 def test_the_sender_of_a_stream_may_lose_its_replica(reason, is_routine):
     report = [f"** {{{{badmatch,{reason}}},", " [{osiris_replica_reader,maybe_send_committed_chunk_id,1,"]
     assert Crash("node", [report]).is_expected() is is_routine
+
+
+@pytest.mark.parametrize("child", ["rabbit_channel_sup", "ra_server_sup"])
+def test_a_stall_may_hold_a_channel_or_a_replica_until_it_is_killed(child):
+    report = [
+        f"supervisor: {{<0.1.0>,{child}}}",
+        "errorContext: shutdown_error",
+        "reason: killed",
+        "offender: [{id,channel}",
+    ]
+    assert Crash("node", [report]).is_expected(BY_NAME["efs-stall-3"].expected_crashes)
+    assert not Crash("node", [report]).is_expected(BY_NAME["lose-one"].expected_crashes)
