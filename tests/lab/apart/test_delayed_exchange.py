@@ -441,11 +441,19 @@ def test_messages_that_nobody_delivers_count_as_late(
 
 
 METADATA_ENDS = """
-Store = whereis(rabbitmq_metadata), Large = ets:new(large, [public]),
+Large = ets:new(large, [public]),
 [ets:insert(Large, {N, lists:seq(1, 20)}) || N <- lists:seq(1, 300000)],
-ets:give_away(Large, Store, nothing), exit(Store, kill).
+(fun Kill(Tries) ->
+    Store = whereis(rabbitmq_metadata),
+    try ets:give_away(Large, Store, nothing) of true -> exit(Store, kill)
+    catch error:badarg when Tries > 0 -> timer:sleep(100), Kill(Tries - 1)
+    end
+end)(200).
 """
-"""A process is still known by its name while its tables go. With a large one that takes a while."""
+"""A process is still known by its name while its tables go. With a large one that takes a while.
+
+The table cannot be given to a store that is still ending or has not restarted yet.
+"""
 
 
 @pytest.mark.expects_crash("reason: killed .*id,rabbitmq_metadata")
