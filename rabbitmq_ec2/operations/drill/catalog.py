@@ -112,6 +112,12 @@ SLOW_REPLICA = (r"ra_server_sup\} errorContext: shutdown_error reason: killed",)
 HELD_CHANNEL = (r"shutdown_error reason: killed .*\{id,channel\}",)
 """RabbitMQ kills a channel that is still held after its client has given up."""
 
+HELD_WRITE = (
+    r"exit: \{timeout, ?\{gen_batch_server,call, ?\[ra_log_meta,",
+    r"case_clause,\{error,killed\}\}, ?\[\{rabbit_quorum_queue,delete,",
+)
+"""A replica restarts if its vote takes 30 s to save, and a channel ends if the replica that it deletes is killed."""
+
 
 def efs_drill(name: str, description: str, expected: str, mode: str, count: int, seconds: float = 30) -> Drill:
     """A drill that puts EFS into a failure mode on `count` nodes for `seconds`."""
@@ -123,7 +129,7 @@ def efs_drill(name: str, description: str, expected: str, mode: str, count: int,
         storage="efs",
         prepare=insert_file_system(count),
         clean_up=remove_file_system(count),
-        expected_crashes=WRITE_ERRORS.get(mode, SLOW_REPLICA + HELD_CHANNEL),
+        expected_crashes=WRITE_ERRORS.get(mode, SLOW_REPLICA + HELD_CHANNEL + HELD_WRITE),
         unwritable_nodes=count if mode in WRITE_ERRORS else 0,
     )
 

@@ -213,3 +213,18 @@ def test_a_stall_may_hold_a_channel_or_a_replica_until_it_is_killed(child):
     ]
     assert Crash("node", [report]).is_expected(BY_NAME["efs-stall-3"].expected_crashes)
     assert not Crash("node", [report]).is_expected(BY_NAME["lose-one"].expected_crashes)
+
+
+@pytest.mark.parametrize(
+    ("reason", "is_expected"),
+    [
+        ("{timeout,\n  {gen_batch_server,call,\n  [ra_log_meta,", True),
+        ("{badarg,\n  {gen_batch_server,call,\n  [ra_log_meta,", False),
+        ("{{case_clause,{error,killed}},\n  [{rabbit_quorum_queue,delete,4,", True),
+        ("{{case_clause,{error,eio}},\n  [{rabbit_quorum_queue,delete,4,", False),
+    ],
+)
+def test_a_stall_may_outlast_a_vote_or_the_deletion_of_a_queue(reason, is_expected):
+    crash = Crash("node", [f"exception exit: {reason}".splitlines()])
+    assert crash.is_expected(BY_NAME["efs-stall-3"].expected_crashes) is is_expected
+    assert not crash.is_expected(BY_NAME["lose-one"].expected_crashes)
