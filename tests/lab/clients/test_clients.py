@@ -20,7 +20,10 @@ from rabbitmq_ec2.operations.clients.broker import broker_of, lab_server_name
 from tests.lab.clients.applications import COMMANDS, OTHER_PROTOCOLS, running
 from tests.lab.deployed import copy_project, wait_until_ready
 
-pytestmark = [pytest.mark.lab, pytest.mark.drill]
+KILLED_CONNECTION = r"initial call: supervisor:rabbit_connection_helper_sup/1 .* exception exit: killed"
+"""A broker that stops kills the client connections that have not closed in time."""
+
+pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.expects_crash(KILLED_CONNECTION)]
 
 
 def within(seconds, holds):
