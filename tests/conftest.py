@@ -10,6 +10,8 @@ import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
 
+from tests.alone import pytest_collection_modifyitems, turn_on_the_cores  # noqa: F401 - a hook and a fixture
+
 if TYPE_CHECKING:
     from tests.unit.lab.emulated_aws import EmulatedAws
 

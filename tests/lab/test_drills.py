@@ -9,7 +9,7 @@ import pytest
 
 from tests.lab.deployed import PROJECT, Lab
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.alone]
 
 
 def drill(lab: Lab, report: Path, *arguments: str) -> dict[str, Any]:
