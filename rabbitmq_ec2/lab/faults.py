@@ -159,24 +159,24 @@ def ebs_latency(
 
 @app.command()
 def efs(
-    node: Node,
+    nodes: Nodes,
     mode: Annotated[str, typer.Argument(help="through, " + ", ".join(Mode) + ", direct, bypassed")],
     env: Env = "local",
 ) -> None:
-    """Make a node's EFS stall, fill up, turn read-only or slow down.
+    """Make the nodes' EFS stall, fill up, turn read-only or slow down.
 
     `through` enables NFS behavior and fault injection from the node's next instance, and `direct` disables them.
     `bypassed` is like `direct`, but the current instance keeps failing. The other modes apply immediately.
     """
     paths = paths_of(env)
-    storage = NodeStorage(paths, find_instance(paths, node)["node"])
-    actions = {"through": storage.interpose, "direct": storage.remove, "bypassed": storage.bypass}
-    if action := actions.get(mode):
-        action()
-    elif mode in set(Mode):
-        storage.fail(Mode(mode))
-    else:
-        raise LabError(f"{mode}: valid modes are through, {', '.join(Mode)}, direct, bypassed")
+    for storage in [NodeStorage(paths, find_instance(paths, node)["node"]) for node in nodes]:
+        actions = {"through": storage.interpose, "direct": storage.remove, "bypassed": storage.bypass}
+        if action := actions.get(mode):
+            action()
+        elif mode in set(Mode):
+            storage.fail(Mode(mode))
+        else:
+            raise LabError(f"{mode}: valid modes are through, {', '.join(Mode)}, direct, bypassed")
 
 
 @app.command("efs-credits")

@@ -273,3 +273,10 @@ def test_a_power_cut_is_marked_when_it_has_happened_and_recovery_counts_from_the
     BY_NAME[name].fault(cluster, Options())
     words = [line.split()[0] for line in cluster.marked]
     assert words == ["power-cut", "power"] * (3 if name == "lose-overlapping" else 1) + ["launched:"]
+
+
+def test_a_stall_begins_and_ends_with_one_command_each_so_that_it_lasts_as_long_on_every_node(monkeypatch):
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+    cluster = NotedCluster()
+    BY_NAME["efs-stall-3"].fault(cluster, Options())
+    assert cluster.lab.told == ["efs q-r-1a q-r-1b q-r-1c stall", "efs q-r-1a q-r-1b q-r-1c normal"]

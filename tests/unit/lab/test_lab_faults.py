@@ -51,9 +51,18 @@ def test_power_is_cut_on_all_nodes_at_the_same_moment(monkeypatch: pytest.Monkey
 @pytest.mark.linux
 def test_a_word_that_is_no_fault_of_efs_is_refused_with_those_that_are(paths: LabPaths) -> None:
     with pytest.raises(LabError, match="valid modes are through, normal, stall, full, read-only, slow, direct"):
-        faults.efs("q-a", "broken", "x")
+        faults.efs(["q-a"], "broken", "x")
     with pytest.raises(LabError, match="fault injection is not enabled"):
-        faults.efs("q-a", "stall", "x")
+        faults.efs(["q-a"], "stall", "x")
+
+
+def test_efs_fails_on_all_nodes_or_on_none_if_one_is_unknown(paths, monkeypatch):
+    failed = []
+    monkeypatch.setattr(NodeStorage, "fail", lambda storage, mode: failed.append((storage._node, mode)))
+    with pytest.raises(LabError, match="q-x"):
+        faults.efs(["q-a", "q-x"], "stall", "x")
+    faults.efs(["q-a", "q-b"], "stall", "x")
+    assert failed == [("q-a", "stall"), ("q-b", "stall")]
 
 
 def test_a_nodes_own_file_system_is_not_taken_for_the_one_that_fails(

@@ -6,7 +6,6 @@ has `insert_file_system` before it and `remove_file_system` after it.
 
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
 
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Fault, Options
@@ -42,8 +41,7 @@ def require_nfs(cluster: WatchedCluster) -> None:
 
 def _switch(cluster: WatchedCluster, way: str, count: int) -> None:
     nodes = cluster.names[:count]
-    for node in nodes:
-        cluster.lab.fault("efs", node, way)
+    cluster.lab.fault("efs", *nodes, way)
     power_cut(cluster, nodes)
     cluster.wait_healthy(HEALTHY_LIMIT)
     cluster.marks.clear()
@@ -54,9 +52,7 @@ def break_efs(mode: str, count: int, seconds: float) -> Fault:
 
     def fault(cluster: WatchedCluster, _: Options) -> None:
         nodes = cluster.names[:count]
-        with ExitStack() as faults:
-            for node in nodes:
-                faults.enter_context(cluster.lab.temporary_fault("efs", node, mode, undo=("efs", node, "normal")))
+        with cluster.lab.temporary_fault("efs", *nodes, mode, undo=("efs", *nodes, "normal")):
             cluster.mark(f"EFS {mode}: {', '.join(nodes)}")
             time.sleep(seconds)
         cluster.mark("EFS restored")
