@@ -115,8 +115,10 @@ HELD_CHANNEL = (r"shutdown_error reason: killed .*\{id,channel\}",)
 HELD_WRITE = (
     r"exit: \{timeout, ?\{gen_batch_server,call, ?\[ra_log_meta,",
     r"case_clause,\{error,killed\}\}, ?\[\{rabbit_quorum_queue,delete,",
+    r"badmatch, ?\{timeout, ?\{[^{}]*\}\}\}, ?\[\{rabbit_quorum_queue,start_cluster,",
 )
-"""A replica restarts if its vote takes 30 s to save, and a channel ends if the replica that it deletes is killed."""
+"""A replica restarts if its vote takes 30 s to save. A channel ends if the replica that it deletes is killed, or if the
+queue that it declares takes 30 s to save its first command."""
 
 
 def efs_drill(name: str, description: str, expected: str, mode: str, count: int, seconds: float = 30) -> Drill:

@@ -222,9 +222,11 @@ def test_a_stall_may_hold_a_channel_or_a_replica_until_it_is_killed(child):
         ("{badarg,\n  {gen_batch_server,call,\n  [ra_log_meta,", False),
         ("{{case_clause,{error,killed}},\n  [{rabbit_quorum_queue,delete,4,", True),
         ("{{case_clause,{error,eio}},\n  [{rabbit_quorum_queue,delete,4,", False),
+        ("{{badmatch,\n  {timeout,\n  {q,'rabbit@a'}}},\n  [{rabbit_quorum_queue,start_cluster,1,", True),
+        ("{{badmatch,\n  {timeout,\n  {q,'rabbit@a'}}},\n  [{delayed_exchange_broker,declare_queue,2,", False),
     ],
 )
-def test_a_stall_may_outlast_a_vote_or_the_deletion_of_a_queue(reason, is_expected):
+def test_a_stall_may_outlast_a_vote_or_the_declaration_or_deletion_of_a_queue(reason, is_expected):
     crash = Crash("node", [f"exception exit: {reason}".splitlines()])
     assert crash.is_expected(BY_NAME["efs-stall-3"].expected_crashes) is is_expected
     assert not crash.is_expected(BY_NAME["lose-one"].expected_crashes)
