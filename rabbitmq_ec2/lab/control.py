@@ -44,7 +44,16 @@ def ask(paths: LabPaths, command: str, *, timeout: float = 90, **arguments: Any)
 
 def find_instance(paths: LabPaths, node: str) -> dict[str, Any]:
     """An instance by its id, its node's name or its zone: of several the youngest that is not on its way out."""
+    return find_instances(paths, [node])[0]
+
+
+def find_instances(paths: LabPaths, nodes: list[str]) -> list[dict[str, Any]]:
+    """`find_instance` for each node, with one request: a busy daemon takes seconds, which would prolong a fault."""
     instances = ask(paths, "status")["instances"]
+    return [_select(paths, instances, node) for node in nodes]
+
+
+def _select(paths: LabPaths, instances: list[dict[str, Any]], node: str) -> dict[str, Any]:
     found = [i for i in instances if node in (i["node"], i["instance_id"], i["availability_zone"])]
     if not found:
         known = sorted({i["node"] for i in instances}) or ["none: nothing is deployed"]

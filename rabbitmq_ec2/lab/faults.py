@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from rabbitmq_ec2.lab.control import ask, find_instance
+from rabbitmq_ec2.lab.control import ask, find_instance, find_instances
 from rabbitmq_ec2.lab.ebs.faults import GP3_MILLISECONDS, VolumeFault
 from rabbitmq_ec2.lab.efs.faults import NodeStorage
 from rabbitmq_ec2.lab.efs.injector import Mode
@@ -40,7 +40,7 @@ def power_cut(
 ) -> None:
     """Power off nodes simultaneously. Auto Scaling replaces them."""
     paths = paths_of(env)
-    instances = [find_instance(paths, node)["instance_id"] for node in nodes]
+    instances = [instance["instance_id"] for instance in find_instances(paths, nodes)]
     with ThreadPoolExecutor(len(instances)) as threads:
         list(threads.map(lambda i: ask(paths, "kill", instance_id=i, replace_after=replace_after), instances))
     print(f"power cut: {', '.join(instances)}")
@@ -169,7 +169,7 @@ def efs(
     `bypassed` is like `direct`, but the current instance keeps failing. The other modes apply immediately.
     """
     paths = paths_of(env)
-    for storage in [NodeStorage(paths, find_instance(paths, node)["node"]) for node in nodes]:
+    for storage in [NodeStorage(paths, instance["node"]) for instance in find_instances(paths, nodes)]:
         actions = {"through": storage.interpose, "direct": storage.remove, "bypassed": storage.bypass}
         if action := actions.get(mode):
             action()
@@ -253,7 +253,7 @@ def paths_of(env: str) -> LabPaths:
 
 def _hosts(env: str, nodes: list[str]) -> list[Host]:
     paths = paths_of(env)
-    return [Host.load(find_instance(paths, node)["instance_id"], paths) for node in nodes]
+    return [Host.load(instance["instance_id"], paths) for instance in find_instances(paths, nodes)]
 
 
 def _network(env: str) -> Network:

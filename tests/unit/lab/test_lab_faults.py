@@ -2,10 +2,11 @@
 
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from rabbitmq_ec2.lab import faults
+from rabbitmq_ec2.lab import control, faults
 from rabbitmq_ec2.lab.efs import faults as efs_faults
 from rabbitmq_ec2.lab.efs.faults import NodeStorage
 from rabbitmq_ec2.lab.mounts import Mount
@@ -21,7 +22,9 @@ def paths(paths: LabPaths, monkeypatch: pytest.MonkeyPatch) -> LabPaths:
         directory.mkdir(parents=True)
         (paths.efs / "fs-1" / f"fsap-{number}").symlink_to(f"root/nodes/{node}")
     monkeypatch.setattr(faults, "paths_of", lambda env: paths)
-    monkeypatch.setattr(faults, "find_instance", lambda paths, node: {"node": node, "instance_id": f"i-{node}"})
+    running = {"availability_zone": "r-1a", "state": "running", "launched": ""}
+    status = {"instances": [{"node": node, "instance_id": f"i-{node}", **running} for node in ("q-a", "q-b")]}
+    monkeypatch.setattr(control, "ask", Mock(return_value=status))
     return paths
 
 
@@ -46,6 +49,7 @@ def test_power_is_cut_on_all_nodes_at_the_same_moment(monkeypatch: pytest.Monkey
     monkeypatch.setattr(faults, "ask", lambda *_, instance_id, replace_after: told.append((instance_id, replace_after)))
     faults.power_cut(["q-a", "q-b"], "x", 45)
     assert sorted(told) == [("i-q-a", 45), ("i-q-b", 45)]
+    assert control.ask.call_count == 1  # a busy daemon takes seconds to answer
 
 
 @pytest.mark.linux
