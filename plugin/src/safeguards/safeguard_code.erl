@@ -13,7 +13,7 @@
                              {enables, kernel_ready}]}).
 
 -define(GUARDS, [quorum_votes, safeguard_declarations, safeguard_messages, safeguard_priorities,
-                 safeguard_redeliveries, safeguard_supervisors, safeguard_values]).
+                 safeguard_redeliveries, safeguard_replicas, safeguard_supervisors, safeguard_values]).
 
 %% Writes the guarded modules. Returns a text for each that does not fit.
 build() ->
