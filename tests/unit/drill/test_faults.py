@@ -1,6 +1,7 @@
 """What the drills do to a cluster, against one that only takes notes; above all that every fault is undone."""
 
 import time
+from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
@@ -8,9 +9,10 @@ import pika
 import pytest
 
 from rabbitmq_ec2.cluster.broker import QuorumQueue
+from rabbitmq_ec2.cluster.report import BOOT_STEPS
 from rabbitmq_ec2.operations.clients.lab import Lab
 from rabbitmq_ec2.operations.drill.catalog import BY_NAME
-from rabbitmq_ec2.operations.drill.faults import Options, growth
+from rabbitmq_ec2.operations.drill.faults import Options, growth, loss
 from rabbitmq_ec2.operations.drill.faults.random_rounds import lose_during
 from rabbitmq_ec2.operations.drill.watch_brokers import BrokerAnswer
 from rabbitmq_ec2.operations.errors import OperationError
@@ -280,3 +282,29 @@ def test_a_stall_begins_and_ends_with_one_command_each_so_that_it_lasts_as_long_
     cluster = NotedCluster()
     BY_NAME["efs-stall-3"].fault(cluster, Options())
     assert cluster.lab.told == ["efs q-r-1a q-r-1b q-r-1c stall", "efs q-r-1a q-r-1b q-r-1c normal"]
+
+
+def boot_slowly(cluster, monkeypatch, steps):
+    """Each replacement takes 20 s for a step, and stays in the last of `steps`."""
+    clock = count(0, 5)
+    monkeypatch.setattr(time, "monotonic", lambda: next(clock))
+    launched = []
+    cluster.wait_replaced = lambda *_: launched.append(time.monotonic())
+
+    def get(_):
+        step = steps[min((time.monotonic() - launched[-1]) // 20, len(steps) - 1)]
+        return {"instance_id": "i-q-r-1a", "step": step}
+
+    monkeypatch.setattr(loss, "NodeTable", lambda _: SimpleNamespace(get=get))
+
+
+def test_a_slow_replacement_still_dies_at_each_step(cluster, monkeypatch):
+    boot_slowly(cluster, monkeypatch, BOOT_STEPS)
+    BY_NAME["die-at-every-step"].fault(cluster, Options())
+    assert cluster.marked[:-1] == [f"replacement dies at {step} (wanted: {step})" for step in BOOT_STEPS]
+
+
+def test_a_replacement_that_never_reaches_a_step_fails_the_drill(cluster, monkeypatch):
+    boot_slowly(cluster, monkeypatch, BOOT_STEPS[: BOOT_STEPS.index("serving")])
+    with pytest.raises(OperationError, match="waited 300 s for q-r-1a to reach the boot step serving"):
+        BY_NAME["die-at-every-step"].fault(cluster, Options())

@@ -9,9 +9,10 @@ from collections.abc import Sequence
 from rabbitmq_ec2.cluster.node_table import record
 from rabbitmq_ec2.cluster.report import BOOT_STEPS, Report
 from rabbitmq_ec2.operations.clients.table import NodeTable
-from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
+from rabbitmq_ec2.operations.drill.cluster import READY_LIMIT, WatchedCluster
 from rabbitmq_ec2.operations.drill.faults import Fault, Options
 from rabbitmq_ec2.operations.drill.traffic import PREFIX
+from rabbitmq_ec2.operations.errors import OperationError
 
 
 def power_cut(cluster: WatchedCluster, nodes: Sequence[str], replace_after: float = 0, *, apart: float = 0) -> None:
@@ -109,14 +110,19 @@ def die_at_every_step(cluster: WatchedCluster, _: Options) -> None:
     node = cluster.names[0]
     table = NodeTable(cluster.deployment)
     for step in BOOT_STEPS:
-        report, replacement = Report(""), _replace(cluster, node)
-        deadline = time.monotonic() + 120
-        while time.monotonic() < deadline:
+        replacement = _replace(cluster, node)
+        deadline = time.monotonic() + READY_LIMIT
+        while True:
             report = record(Report, table.get(f"boot/{node}") or {"instance_id": ""})
             if report.instance_id == replacement and (
                 report.state == "ready" or report.step in BOOT_STEPS[BOOT_STEPS.index(step) :]
             ):
                 break
+            if time.monotonic() > deadline:
+                raise OperationError(
+                    f"waited {READY_LIMIT:.0f} s for {node} to reach the boot step {step}",
+                    "`rabbitmq-ec2 status` shows what the node is waiting for.",
+                )
             time.sleep(0.005)
         cluster.mark(f"replacement dies at {report.step} (wanted: {step})")
     _replace(cluster, node)
