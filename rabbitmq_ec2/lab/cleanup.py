@@ -32,6 +32,11 @@ def leftovers(paths: LabPaths) -> list[str]:
 
 def clean(paths: LabPaths) -> None:
     """Remove all of it but the cache. Raises `LabError` naming what could not be removed."""
+    if (daemon := Process.load(paths.process("daemon"))) and daemon.pid != os.getpid():
+        daemon.end()
+    for host in Host.all(paths):  # before the processes that serve their storage, or the brokers would crash
+        with contextlib.suppress(LabError):  # a host that waits for hung storage ends once that is gone
+            host.discard()
     for _, process in _processes(paths):
         if process.pid != os.getpid():
             process.end()

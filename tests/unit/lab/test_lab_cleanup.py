@@ -3,6 +3,7 @@ import subprocess
 from collections.abc import Iterator
 from dataclasses import asdict, replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
@@ -14,6 +15,7 @@ from rabbitmq_ec2.lab.hosts import host
 from rabbitmq_ec2.lab.hosts.cgroups import Layout
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.lab.processes import Process
+from rabbitmq_ec2.lab.system import LabError
 
 pytestmark = pytest.mark.linux
 
@@ -144,3 +146,23 @@ def test_another_labs_files_beside_it_stay(paths: LabPaths) -> None:
 
     assert other.is_dir()
     assert not paths.state.exists()
+
+
+@pytest.mark.parametrize("is_stuck", [False, True])
+def test_hosts_end_after_the_daemon_that_would_replace_them_and_before_their_storage(paths, monkeypatch, is_stuck):
+    with subprocess.Popen(["sleep", "20"]) as daemon, subprocess.Popen(["sleep", "20"]) as storage:
+        processes = {"daemon": of(daemon), "efs-node": of(storage)}
+        for name, process in processes.items():
+            remember(paths, name, process)
+        hosts, running = [], []
+
+        def discard():
+            running.append([name for name, process in processes.items() if process.alive])
+            if is_stuck and processes["efs-node"].alive:
+                raise LabError("a process waits for its storage")
+            hosts.clear()
+
+        hosts.append(SimpleNamespace(discard=discard))
+        monkeypatch.setattr(host.Host, "all", lambda _: list(hosts))
+        clean(paths)
+    assert running == ([["efs-node"], []] if is_stuck else [["efs-node"]])
