@@ -47,6 +47,7 @@ ACCEPTED = {
     "a2d473c": set(),
     "763b4b4": set(),
     "b0769b4": set(),
+    "9ba9afa": set(),
 }
 
 
