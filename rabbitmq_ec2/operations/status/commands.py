@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from rabbitmq_ec2 import installation
+from rabbitmq_ec2.cluster.left_out import left_out_guards
 from rabbitmq_ec2.custom_resources.version_check import is_older
 from rabbitmq_ec2.operations.cli import Env, Json, console, reported
 from rabbitmq_ec2.operations.clients.broker import broker_of
@@ -40,6 +41,7 @@ def status(env: Env = "local", as_json: Json = False) -> None:
         broker = broker_of(deployment)
         connections, skew = connection_status(broker, seen.broker.running)
         teams, refusals = team_status(broker)
+        warnings += left_out_guards(seen.broker.plugin)
         warnings += skew + refusals + queue_warnings(broker) + unlistable_warnings(broker)
     if as_json:
         more: dict[str, object] = {"warnings": warnings, "orphaned": orphans, "connections": connections}

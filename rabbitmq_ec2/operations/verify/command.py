@@ -11,8 +11,10 @@ from botocore.exceptions import BotoCoreError, ClientError
 from pika.adapters.utils.connection_workflow import AMQPConnectorException
 from pika.exceptions import AMQPError
 
+from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.health import missing_nodes
+from rabbitmq_ec2.cluster.left_out import left_out_guards
 from rabbitmq_ec2.operations.cli import Env, Json, console, errors, reported
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
@@ -23,6 +25,7 @@ from rabbitmq_ec2.operations.preflight.run import Answer, Report, in_background
 from rabbitmq_ec2.operations.preflight.screen import show
 from rabbitmq_ec2.operations.verify import broker_checks, cloudwatch_checks, protocol_checks
 from rabbitmq_ec2.operations.verify.sandbox import ABANDONED_SECONDS, CheckError, Sandbox
+from rabbitmq_ec2.terminal import Text
 
 LIMIT_SECONDS = 90.0
 """For all checks together, which leaves the rest of two minutes for the cleanup."""
@@ -60,15 +63,26 @@ def verify(env: Env = "local", as_json: Json = False) -> None:
     """Test a deployed cluster in a temporary virtual host. Exit code 0: passed, 1: failed, 6: incomplete."""
     deployment = Deployment(find_environment(env))
     try:
-        report = run(Sandbox(deployment, broker_of(deployment), time.monotonic() + LIMIT_SECONDS))
+        broker = broker_of(deployment)
+        report = run(Sandbox(deployment, broker, time.monotonic() + LIMIT_SECONDS))
     except Unreachable as error:
         remedy = f"Run it from a network that `access.management` allows, and see `rabbitmq-ec2 status --env {env}`."
         raise OperationError(str(error), remedy, ExitCode.NOT_DEPLOYED) from error
+    warnings = _warnings(broker)
     if as_json:
-        print(json.dumps(report.as_dict(), indent=2))
+        print(json.dumps(report.as_dict() | {"warnings": warnings}, indent=2))
     else:
         show(console, report, title="Verification", passed="all checks passed")
+        for warning in warnings:
+            console.print(Text(f"warning: {warning}", "yellow"), soft_wrap=True)
     raise typer.Exit(report.code)
+
+
+def _warnings(broker: Broker) -> list[str]:
+    try:
+        return left_out_guards(broker.plugin_status())
+    except Unreachable as error:
+        return [f"the plugin's guards cannot be checked: {error}"]
 
 
 def run(box: Sandbox, checks: Sequence[Check] = CHECKS) -> Report:
