@@ -8,6 +8,7 @@ from rabbitmq_ec2.cluster.broker import Broker, QuorumQueue
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.health import CatchUp, incomplete_queues, missing_nodes, missing_votes
 from rabbitmq_ec2.cluster.journal import log
+from rabbitmq_ec2.cluster.queue_names import with_shared_names
 from rabbitmq_ec2.node.drain.broken_queues import BrokenQueues
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.leaders import spread_leaders
@@ -83,10 +84,9 @@ class ClusterHealth:
             broken = self._broken.update(statuses)
             queues = [queue for queue in listed if (queue.vhost, queue.name) not in broken]
             self._grow(queues)
-            return (
-                self.missing_nodes()
-                or incomplete_queues(queues, len(self._nodes))
-                or self._catch_up.behind(self._broker, queues, statuses)
+            return self.missing_nodes() or with_shared_names(
+                incomplete_queues(queues, len(self._nodes)) or self._catch_up.behind(self._broker, queues, statuses),
+                queues,
             )
         except Unreachable as error:
             return str(error)

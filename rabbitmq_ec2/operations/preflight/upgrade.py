@@ -4,13 +4,14 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.node_table import record
+from rabbitmq_ec2.cluster.queue_names import shared_names
 from rabbitmq_ec2.cluster.report import Health
 from rabbitmq_ec2.cluster.upgrade import PROGRAMS, is_new_series, readiness_blockers, version_blockers
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import OperationError
-from rabbitmq_ec2.operations.preflight.finding import Finding, fault
+from rabbitmq_ec2.operations.preflight.finding import Finding, fault, unknown
 from rabbitmq_ec2.operations.preflight.target import Target
 
 
@@ -27,6 +28,19 @@ def upgrade(target: Target) -> Iterator[Finding]:
         yield fault(blocker.what, target.field(f"versions.{blocker.program}.version"), blocker.remedy)
     if is_new_series(running, wanted["rabbitmq"]):
         yield from _state(deployment, target.field("versions.rabbitmq.version"))
+    if deployment.parameters().get("version", "").startswith(("0.4.", "0.5.")):
+        yield from _shared_names(deployment)
+
+
+def _shared_names(deployment: Deployment) -> Iterator[Finding]:
+    """Those releases could give two queues the same replicas, and each node that is replaced deletes its own."""
+    where = deployment.environment.cluster_name
+    try:
+        for line in shared_names(broker_of(deployment).quorum_queues()):
+            yield fault(line, where, "Separate the queues as the runbook describes. That needs no deployment.")
+    except (Unreachable, OperationError) as error:
+        remedy = "Run `rabbitmq-ec2 status` where the management API is reachable."
+        yield unknown(f"cannot check for queues that share an internal name: {error}", where, remedy)
 
 
 def _running(deployment: Deployment) -> Sequence[Mapping[str, str]]:

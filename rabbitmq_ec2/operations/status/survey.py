@@ -18,6 +18,7 @@ from rabbitmq_ec2.cluster.lock import LOCK, Lock
 from rabbitmq_ec2.cluster.metric_names import RANKS
 from rabbitmq_ec2.cluster.node_table import record
 from rabbitmq_ec2.cluster.ownership import Ownership
+from rabbitmq_ec2.cluster.queue_names import shared_names
 from rabbitmq_ec2.cluster.report import SLOW_WRITE_MS, Health, QueueReport
 from rabbitmq_ec2.operations.clients.aws import listed
 from rabbitmq_ec2.operations.clients.broker import broker_of
@@ -130,7 +131,7 @@ class Survey:
         return [report for report in self.queues if age_seconds(report.updated_at, self.at) < STALE_SECONDS]
 
     def broker_objections(self) -> list[str]:
-        """Members that do not run or do not belong, and under-replicated queues."""
+        """Members that do not run or do not belong, queues that share a name, and under-replicated queues."""
         if self.broker is None:
             return []
         nodes = [node.name for node in self.nodes]
@@ -138,6 +139,7 @@ class Survey:
         working = [queue for queue in self.broker.queues if (queue.vhost, queue.name) not in self.broker.crashed]
         said = (
             missing_nodes(nodes, self.broker.running),
+            *shared_names(self.broker.queues),
             incomplete_queues(working, len(nodes))
             or (f"quorum queues with a stopped member: {named(short)}" if short else None),
         )

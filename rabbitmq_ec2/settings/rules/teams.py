@@ -4,6 +4,7 @@ import difflib
 from collections.abc import Iterator
 
 from rabbitmq_ec2.cluster import limits
+from rabbitmq_ec2.cluster.queue_names import internal_name
 from rabbitmq_ec2.cluster.rotation import SHARED_KEYS, USERS, other_name
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import Path, Violation
@@ -127,6 +128,22 @@ def budgets_have_the_plugin(environment: Environment) -> Iterator[Violation]:
     for path, budget in places.items():
         if budget and environment.versions.delayed_plugin is not None:
             yield Violation((*path, "max_bytes"), "budgets need RabbitMQ 4.3 or later", "Upgrade, or remove this key.")
+
+
+def queue_names_cannot_collide(environment: Environment) -> Iterator[Violation]:
+    """A warning. Two queues can get one internal name if a virtual host's prefix begins with another's."""
+    known = sorted({"/", limits.PROBE_VHOST, *environment.virtual_hosts})
+    for name in environment.virtual_hosts:
+        prefix = internal_name(name)
+        others = [other for other in known if other != name and prefix.startswith(internal_name(other))]
+        if others and name != "/":  # the default virtual host cannot be renamed
+            twins = " or ".join(f"{prefix.removeprefix(internal_name(other))}NAME in {other}" for other in others)
+            yield Violation(
+                ("virtual_hosts", name),
+                f"a quorum queue NAME here has the same internal name as {twins}, so only one of them can exist",
+                "Choose a name that does not begin with another virtual host's and an underscore, or have the teams "
+                "avoid such queue names (docs/teams.md#virtual-host-names).",
+            )
 
 
 TEAM_RULES = (

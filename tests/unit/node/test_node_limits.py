@@ -4,7 +4,9 @@ from typing import Any
 
 import pytest
 
+from rabbitmq_ec2.cluster.applied_objects import Ledger
 from rabbitmq_ec2.cluster.broker import quoted
+from rabbitmq_ec2.cluster.declarations import REQUEST
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.limits import hides_dead_lettering, operator_policies, policies, shields
 from rabbitmq_ec2.cluster.loopback import Answer
@@ -209,3 +211,14 @@ def test_delayed_messages_have_their_own_cap_and_no_policy_of_a_team() -> None:
 )
 def test_policies_that_hide_dead_lettering_are_told(apply_to: str, definition: dict[str, Any], hides: bool) -> None:
     assert hides_dead_lettering("own", {"apply-to": apply_to, "definition": definition}) is hides
+
+
+def test_a_dead_letter_queue_whose_internal_name_is_taken_is_reported_and_stops_nothing_else(api: Api) -> None:
+    api.world.loopback.on("PUT /api/queues/%2F/dead-letter", {"reason": "its internal name is taken"}, status=400)
+    with pytest.raises(NotYet):
+        api.agent()()
+    table = api.world.dynamodb.table
+    refusal = "virtual host /: PUT /api/queues/%2F/dead-letter: HTTP 400: its internal name is taken"
+    assert (Ledger.read(table).problems, table.get(REQUEST)["problems"]) == ([refusal], [])
+    assert (api.names("operator-policies", "/"), api.names("policies", "orders")) == (LIMITS, ORDINARY)
+    assert [call for call in api.changes() if call.startswith("DELETE")] == []

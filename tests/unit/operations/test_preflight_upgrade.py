@@ -165,3 +165,16 @@ def test_no_queue_hides_another_of_its_name_in_another_virtual_host(running: Run
         member = {"Node Name": "a", "Machine Version": version}
         running.api.on(f"GET /api/queues/quorum/{vhost}/orders/status", [member])
     assert running.findings("4.3.8") == ["quorum queues run on an older state machine: orders"]
+
+
+@pytest.mark.parametrize(("deployed", "is_refused"), [("0.5.0", True), ("0.6.0", False)])
+def test_queues_that_share_a_name_are_separated_before_the_upgrade(
+    running: Running, deployed: str, is_refused: bool
+) -> None:
+    running.versions("4.3.8")
+    running.world.aws.ssm.put_parameter(Name=f"/rabbitmq/{CLUSTER}/version", Value=deployed, Type="String")
+    assert running.findings("4.3.8") == []
+    pair = [("shop", "eu_orders"), ("shop_eu", "orders")]
+    running.api.on("GET /api/queues", [{"vhost": vhost, "name": name, "type": "quorum"} for vhost, name in pair])
+    found = running.findings("4.3.8")
+    assert ["eu_orders in shop and orders in shop_eu share" in what for what in found] == [True] * is_refused

@@ -167,6 +167,7 @@ def test_inheriting_dead_lettering_changes_nothing_else(declare, target, definit
         (team(f"policies: {{p: {{pattern: x, definition: {{message-ttl: {2**63 - 1}}}}}}}"), "200 years"),
         (team(f"definitions: {{queues: [{{name: a, arguments: {{x-consumer-timeout: {10**13}}}}}]}}"), "200 years"),
         (team("definitions: {queues: [{name: dead-letter}]}"), "reserves"),
+        ("virtual_hosts: {rabbitmq-ec2-probe: {owner: x}}", "reserves"),
         (team("definitions: {queues: [{name: a}, {name: a}]}"), "declared twice"),
         (team("definitions: {queues: [{name: a, vhost: other}]}"), "listed under shop"),
         (team("definitions: {queues: [{name: a, durabel: true}]}"), "Did you mean `durable`?"),
