@@ -87,8 +87,10 @@ def _request(
     timeout: float = 10,
     accept: str = "",
 ) -> Answer:
+    # RabbitMQ 4.3.8 requires the content type, which `requests` sets only if there is a body.
+    headers = {"Accept": accept or "*/*", "Content-Type": "application/json"}
     try:
-        response = http.request(method, url + path, json=body, timeout=timeout, headers={"Accept": accept or "*/*"})
+        response = http.request(method, url + path, json=body, timeout=timeout, headers=headers)
         return decoded(response.status_code, response.content, accept)
     except requests.exceptions.ChunkedEncodingError:
         return CUT_OFF
