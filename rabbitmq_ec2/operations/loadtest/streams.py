@@ -32,7 +32,7 @@ SEGMENT = 500_000_000
 """RabbitMQ's default, in bytes. Retention deletes whole segments, so a stream under a low cap gets smaller ones."""
 
 NAME = re.compile(rf"{PREFIX}[0-9a-f]{{6}}-until-(\d+)-\d+")
-"""Streams cannot expire. So a name says when its test is certainly over, and a later test deletes it."""
+"""Streams cannot expire. So a name says when its test is certainly over, and a later test reports it."""
 
 
 def endpoint(deployment: Deployment, plan: Plan) -> str:
@@ -60,7 +60,7 @@ def address(deployment: Deployment, plan: Plan) -> Address:
 def stream_target(deployment: Deployment, plan: Plan, say: Callable[[str], None]) -> Iterator[Target]:
     """Does for streams what `broker.target` does for queues."""
     where = address(deployment, plan)
-    _remove_abandoned(deployment, say)
+    _report_abandoned(deployment, say)
     with streams_at(where, plan, declarations(deployment.environment).queues.stream_bytes, say) as made:
         yield made
 
@@ -136,13 +136,12 @@ def _remove(made: Target, say: Callable[[str], None]) -> None:
             time.sleep(1)
 
 
-def _remove_abandoned(deployment: Deployment, say: Callable[[str], None]) -> None:
+def _report_abandoned(deployment: Deployment, say: Callable[[str], None]) -> None:
     broker = broker_of(deployment)
     try:
         for queue in broker.get("queues/%2F?columns=name,type&disable_stats=true", list):
             named = queue.get("type") == "stream" and NAME.fullmatch(str(queue["name"]))
             if named and int(named[1]) < time.time():
-                broker.change("DELETE", f"queues/%2F/{queue['name']}", None)
-                say(f"deleted {queue['name']}, which an earlier test left behind")
+                say(f"an earlier test seems to have left the stream {queue['name']}: delete it in the management UI")
     except Unreachable as error:
-        say(f"streams that earlier tests left behind were not deleted: {error}")
+        say(f"cannot look for streams that earlier tests left behind: {error}")

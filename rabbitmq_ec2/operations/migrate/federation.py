@@ -59,7 +59,11 @@ class Federation:
 
     def off(self) -> None:
         """End all links and remove what they needed, on both sides. Raises OperationError while anything is left."""
-        for item in self._target.ours("policies"):
+        cluster, policies = str(self._target.broker.get("cluster-name", dict)["name"]), self._target.ours("policies")
+        # An operator's own link to the target has a queue of the same form, which may hold the only copy of messages.
+        exchanges = {*self.wanted(), *((item["vhost"], item["name"].removeprefix(PREFIX)) for item in policies)}
+        ours = {(vhost, _queue(name, cluster) + end) for vhost, name in exchanges for end in ("", " A", " B")}
+        for item in policies:
             remove(self._target.broker, f"policies/{quoted(item['vhost'])}/{quoted(item['name'])}")
         # Links end with their policy, and take their queues on the source with them. An upstream removed first would
         # leave them running.
@@ -71,10 +75,15 @@ class Federation:
         for name in self._source.users():
             if name.startswith("federation "):
                 self._source.dismiss(name)
+        consumed = self._consumed()
         for vhost, name, kind in self._internal():
-            remove(self._source.broker, f"{kind}/{quoted(vhost)}/{quoted(name)}")
+            if (vhost, name) in ours and (vhost, re.sub(" [AB]$", "", name)) not in consumed:
+                remove(self._source.broker, f"{kind}/{quoted(vhost)}/{quoted(name)}")
         if left := self.left():
-            raise OperationError(f"federation left something: {', '.join(left)}", "Run `federate off` again.")
+            raise OperationError(
+                f"federation left something: {', '.join(left)}",
+                "Run `federate off` again. What remains may belong to another link: delete it once nothing needs it.",
+            )
         self._say("no link is left; federation is removed from both clusters")
 
     def left(self) -> list[str]:
@@ -151,14 +160,15 @@ class Federation:
     def _down(self, exchanges: list[Place]) -> list[str]:
         """Seen from the source: a link that runs consumes there. The target's own word is only the reason."""
         cluster = str(self._target.broker.get("cluster-name", dict)["name"])
-        consumed = {
-            (item["queue"]["vhost"], item["queue"]["name"]) for item in self._source.broker.get("consumers", list)
-        }
+        consumed = self._consumed()
         down = [(vhost, name) for vhost, name in exchanges if (vhost, _queue(name, cluster)) not in consumed]
         if not down:
             return []
         reasons = {(item["vhost"], item.get("exchange")): item for item in self._status()}
         return [f"{name} in {vhost}{_reason(reasons.get((vhost, name), {}))}" for vhost, name in down]
+
+    def _consumed(self) -> set[Place]:
+        return {(item["queue"]["vhost"], item["queue"]["name"]) for item in self._source.broker.get("consumers", list)}
 
     def _status(self) -> list[dict[str, Any]]:
         """What the target says of its links; nothing where it lacks the plugin for that."""

@@ -1,5 +1,6 @@
 """Whether the target's nodes reach the source: one message is sent from a queue there to a queue here."""
 
+import secrets
 import time
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address, IPv4Network
@@ -59,7 +60,7 @@ def missing_egress(allowed: Sequence[Egress], uri: str) -> str | None:
 
 def _try(sides: Sides, vhost: str) -> str:
     """Leaves nothing behind. Empty when the message came."""
-    queue, shovels = f"{PREFIX}trial", Shovels(sides)
+    queue, shovels = f"{PREFIX}trial {secrets.token_hex(8)}", Shovels(sides)  # no existing queue is deleted below
     place = f"{quoted(vhost)}/{quoted(queue)}"
     trial = Shovel(vhost, queue, "forward")
     body = {"properties": {}, "routing_key": queue, "payload": "trial", "payload_encoding": "string"}

@@ -180,14 +180,16 @@ def test_no_test_starts_without_a_login_and_three_replicas(monkeypatch, password
     assert broker.streams == {}
 
 
-def test_only_streams_of_tests_that_are_over_count_as_abandoned(monkeypatch):
+def test_streams_of_tests_that_are_over_are_named_and_not_deleted(monkeypatch):
     names = ["loadtest-0a0b0c-until-1000-0", f"loadtest-0a0b0c-until-{int(time.time()) + 99}-0", "loadtest-mine"]
     listed = [{"name": name, "type": "stream"} for name in names] + [{"name": names[0] + "1", "type": "quorum"}]
     changes = []
     api = SimpleNamespace(get=lambda *_: listed, change=lambda *change: changes.append(change))
     monkeypatch.setattr(streams, "broker_of", lambda _: api)
-    streams._remove_abandoned(None, print)
-    assert changes == [("DELETE", f"queues/%2F/{names[0]}", None)]
+    said = []
+    streams._report_abandoned(None, said.append)
+    assert changes == []
+    assert [f"stream {names[0]}:" in line for line in said] == [True]
 
 
 @pytest.mark.parametrize(

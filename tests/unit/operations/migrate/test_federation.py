@@ -84,3 +84,14 @@ def test_the_plugin_is_asked_for_before_anything_is_made() -> None:
     with pytest.raises(OperationError, match=f"have no {PLUGIN}"):
         pair.federation.on()
     assert not pair.source.calls + pair.target.calls
+
+
+@pytest.mark.parametrize("is_consumed", [False, True])
+def test_off_deletes_no_queue_of_another_link(is_consumed: bool) -> None:
+    pair = Pair()
+    others = [("/", "federation: gossip -> new"), ("other", QUEUE), ("/", "federation: orders -> third")]
+    pair.source.lists["queues"] = [{"vhost": vhost, "name": name} for vhost, name in [("/", QUEUE), *others]]
+    pair.source.lists["consumers"] = [consumer(QUEUE)] if is_consumed else []
+    with pytest.raises(OperationError, match="federation: gossip -> new"):
+        pair.federation.off()
+    assert pair.source.calls == ([] if is_consumed else [("DELETE", f"queues///{QUEUE}", None)])

@@ -42,3 +42,14 @@ def test_the_setting_is_named_with_or_without_a_test_message(plugins, monkeypatc
 def test_an_invalid_port_is_rejected_when_the_file_is_read(port):
     with pytest.raises(ValueError, match="the port is not a number"):
         Cluster(amqp=f"amqps://old:{port}")
+
+
+def test_a_trial_deletes_only_a_queue_of_its_own(monkeypatch):
+    monkeypatch.setattr(reach, "LIMIT_SECONDS", -1)
+    source, target = FakeApi(), FakeApi(**{"vhosts/%2F": {}})
+    for _ in range(2):
+        assert "no message came" in reach._try(Sides(source.side("old"), target.side("target")), "/")
+    queues = [(method, path) for method, path, _ in source.calls if path.startswith("queues/")]
+    first, second = (path for method, path in queues if method == "PUT")
+    assert first != second
+    assert [path for method, path in queues if method == "DELETE"] == [first, second]
