@@ -8,8 +8,10 @@ from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import pytest
+
 from rabbitmq_ec2.lab.paths import STATE_ROOT
-from rabbitmq_ec2.operations.drill.crashes import Crash, find_crashes
+from rabbitmq_ec2.operations.drill.crashes import Crash, Pattern, find_crashes
 
 POLL_SECONDS = 1.0
 """A host boots for longer than this before it starts a broker."""
@@ -17,7 +19,11 @@ POLL_SECONDS = 1.0
 SETTLE_SECONDS = 1.0
 """For the rest of a crash's reports to be written."""
 
-SHOWN_CRASHES, SHOWN_LINES = 5, 120
+SHOWN_CRASHES = 10
+"""Kinds of crash whose reports a failure shows in full."""
+
+
+USAGE = 'expects_crash(process="REGEX", reason="REGEX"), with loops=True for a crash loop'
 
 
 @dataclass
@@ -39,7 +45,7 @@ class _Cluster:
     directory: Path
     """Exists as long as the cluster does."""
     logs: dict[str, _Log] = field(default_factory=dict)
-    expected: set[str] = field(default_factory=set)
+    expected: set[Pattern] = field(default_factory=set)
     """What a test has broken can go on crashing after that test, so its patterns last as long as the cluster."""
 
 
@@ -79,7 +85,7 @@ class BrokerLogs:
                             cluster.logs[host.name] = _Log(f"{cluster.directory.name} {host.name}", copy)
                 time.sleep(POLL_SECONDS)
 
-    def unexpected(self, patterns: list[str]) -> list[Crash]:
+    def unexpected(self, patterns: list[Pattern]) -> list[Crash]:
         """The crashes since the last call that neither `patterns` nor those of an earlier call explain."""
         found = []
         with self._lock:
@@ -100,7 +106,7 @@ def _glob(directory: Path, pattern: str) -> list[Path]:
 
 
 def _copy_journal(journal: Path, copy: Path) -> "subprocess.Popen[bytes]":
-    command = ["journalctl", f"--directory={journal}", "--follow", "--no-tail", "--all", "--output=cat"]
+    command = ["journalctl", f"--directory={journal}", "--follow", "--no-tail", "--all", "--output=short-iso"]
     with copy.open("wb") as output:
         return subprocess.Popen(
             ["setpriv", "--pdeathsig", "KILL", *command, "_SYSTEMD_UNIT=rabbitmq-server.service"],
@@ -110,7 +116,7 @@ def _copy_journal(journal: Path, copy: Path) -> "subprocess.Popen[bytes]":
         )
 
 
-def _judge(log: _Log, patterns: set[str]) -> list[Crash]:
+def _judge(log: _Log, patterns: set[Pattern]) -> list[Crash]:
     size = log.file.stat().st_size if log.file.exists() else log.size
     if size == log.size:
         return []
@@ -122,15 +128,28 @@ def _judge(log: _Log, patterns: set[str]) -> list[Crash]:
     return [crash for crash in crashes if not crash.is_expected(patterns)]
 
 
+def patterns_of(item: pytest.Item) -> list[Pattern]:
+    """Those of a test's `expects_crash` markers, which take Patterns or the keyword arguments of one."""
+    patterns: list[Pattern] = []
+    for marker in item.iter_markers("expects_crash"):
+        try:
+            if not all(isinstance(one, Pattern) for one in marker.args):
+                raise ValueError(f"{marker.args} names no process and reason")
+            patterns += [*marker.args, *([Pattern(**marker.kwargs)] if marker.kwargs else [])]
+        except (TypeError, ValueError) as error:
+            raise pytest.UsageError(f"{item.nodeid}: {error}. Write {USAGE}.") from error
+    return patterns
+
+
 def describe(crashes: list[Crash]) -> str:
     """A test's failure message."""
     counts = Counter(crash.summary for crash in crashes)
     examples = list({crash.summary: crash for crash in crashes}.values())[:SHOWN_CRASHES]
     return "\n".join(
         [
-            "unexpected crash reports; if the test causes them on purpose, mark it with expects_crash(PATTERN):",
+            f"unexpected crash reports; if the test causes them on purpose, mark it with {USAGE}:",
             *(f"{count} x {summary}" for summary, count in counts.items()),
-            *("\n".join(["", f"{crash.broker}:", *crash.text.splitlines()[:SHOWN_LINES]]) for crash in examples),
+            *(f"\n{crash.summary}\n{crash.text}" for crash in examples),
         ]
     )
 

@@ -13,16 +13,20 @@ import pytest
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.settings.load import load_environment
-from tests.lab.broker_logs import BROKER_LOGS, describe
+from tests.lab.broker_logs import BROKER_LOGS, describe, patterns_of
 from tests.lab.deployed import PROJECT, Lab, copy_project, make
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Refuses a bad `expects_crash` marker, also on a test that this run leaves out."""
+    patterns_of(item)
 
 
 def _fail_on_crashes(item: pytest.Item) -> Generator[None]:
     try:
         yield
     finally:  # after a failure too: the crash may explain it, and must not fail the next test
-        patterns = [pattern for marker in item.iter_markers("expects_crash") for pattern in marker.args]
-        if crashes := BROKER_LOGS.unexpected(patterns):
+        if crashes := BROKER_LOGS.unexpected(patterns_of(item)):
             raise AssertionError(describe(crashes))
 
 

@@ -14,13 +14,14 @@ import pika.data
 from pika.exceptions import AMQPChannelError, AMQPConnectionError, AMQPError
 
 from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.operations.drill.crashes import Pattern
 
-FAR_TIMER = "erlang.start_timer.*ra_server"
+FAR_TIMER = Pattern("ra_server_proc", "erlang.start_timer.*ra_server", loops=True)
 """The crash report of a queue whose deadline overflows a timer."""
 UNLISTABLE = (
-    "request_process.*invalid_byte.*thoas_encode",
-    "rabbit_mgmt_format:pack_binding_props",
-    "request_process.*list_to_binary.*in call from rabbit_mgmt_util",
+    Pattern("request_process", "invalid_byte.*thoas_encode"),
+    Pattern("request_process", "rabbit_mgmt_format:pack_binding_props"),
+    Pattern("request_process", "list_to_binary.*in call from rabbit_mgmt_util"),
 )
 """The crash reports of management requests that list such objects, or name one in a refusal."""
 

@@ -159,7 +159,7 @@ def test_drift_is_repaired_within_a_minute_and_logged(teams, lab):
     until(lambda: "user invoices: updated password_hash, tags" in operations(lab, "logs").stdout)
 
 
-@pytest.mark.expects_crash("rabbit_mgmt_format:pack_binding_props")
+@pytest.mark.expects_crash(process="cowboy_stream_h", reason="rabbit_mgmt_format:pack_binding_props")
 def test_a_binding_that_rabbitmq_cannot_list_does_not_stop_repairs_for_other_teams(teams):
     with teams.connect(teams.secret("orders")) as connection:
         channel = connection.channel()

@@ -6,6 +6,7 @@ from functools import partial
 
 from rabbitmq_ec2.operations.drill.clients import PLAN
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
+from rabbitmq_ec2.operations.drill.crashes import Pattern
 from rabbitmq_ec2.operations.drill.faults import Fault
 from rabbitmq_ec2.operations.drill.faults.backups import lose_queues, restore_vhost, ten_backups
 from rabbitmq_ec2.operations.drill.faults.busy_roll import roll_busy, roll_saturated
@@ -86,8 +87,8 @@ class Drill:
     """Whether the fault deploys a new cluster. It then runs and checks its own traffic."""
     storage: str | None = None
     """`efs` or `ebs`, if the drill needs that kind of storage."""
-    expected_crashes: Sequence[str] = ()
-    """Regular expressions for the crash reports that the fault causes on purpose. Any other fails the drill."""
+    expected_crashes: Sequence[Pattern] = ()
+    """The crashes that the fault causes on purpose. Any other fails the drill."""
     unwritable_nodes: int = 0
     """How many nodes, from the first, get write errors. Their brokers fail in many ways that do not name the error."""
     rate: float = PLAN.rate
@@ -103,19 +104,22 @@ class Drill:
         return None
 
 
-WRITE_ERRORS = {"full": (r"\benospc\b",), "read-only": (r"\berofs\b",)}
-"""The crashes of processes whose writes fail, by EFS failure mode."""
+WRITE_ERRORS = {
+    mode: (Pattern(r"\b(rabbit_channel|ra_server_proc|osiris_replica_reader|rabbit_stream_coordinator)\b", error),)
+    for mode, error in {"full": r"\benospc\b", "read-only": r"\berofs\b"}.items()
+}
+"""The processes on other nodes that can get the error of a node that cannot write, by EFS failure mode."""
 
-SLOW_REPLICA = (r"ra_server_sup\} errorContext: shutdown_error reason: killed",)
+SLOW_REPLICA = (Pattern(r"ra_server_sup\}", "shutdown_error reason: killed"),)
 """Ra kills a replica that takes 5 s to stop, and that recovers from its log."""
 
-HELD_CHANNEL = (r"shutdown_error reason: killed .*\{id,channel\}",)
+HELD_CHANNEL = (Pattern(r"\{id,channel\}", "shutdown_error reason: killed"),)
 """RabbitMQ kills a channel that is still held after its client has given up."""
 
 HELD_WRITE = (
-    r"exit: \{timeout, ?\{gen_batch_server,call, ?\[ra_log_meta,",
-    r"case_clause,\{error,killed\}\}, ?\[\{rabbit_quorum_queue,delete,",
-    r"badmatch, ?\{timeout, ?\{[^{}]*\}\}\}, ?\[\{rabbit_quorum_queue,start_cluster,",
+    Pattern("ra_server_proc", r"exit: \{timeout, ?\{gen_batch_server,call, ?\[ra_log_meta,"),
+    Pattern("rabbit_channel", r"case_clause,\{error,killed\}\}, ?\[\{rabbit_quorum_queue,delete,"),
+    Pattern("rabbit_channel", r"badmatch, ?\{timeout, ?\{[^{}]*\}\}\}, ?\[\{rabbit_quorum_queue,start_cluster,"),
 )
 """A replica restarts if its vote takes 30 s to save. A channel ends if the replica that it deletes is killed, or if the
 queue that it declares takes 30 s to save its first command."""
@@ -211,7 +215,7 @@ DRILLS: Sequence[Drill] = (
     load_drill(
         "delayed-backlog",
         "100,000 delayed messages come due in random order, at half of the measured capacity",
-        "each arrives once, and 99% at most 1 s late",
+        "none is lost; goals: each arrives once, and 99% at most 1 s late",
         delayed_backlog,
     ),
     Drill(
@@ -302,7 +306,8 @@ DRILLS: Sequence[Drill] = (
     load_drill(
         "roll-busy",
         "the roll with 100 queues, at half of the measured capacity",
-        "a drain takes at most twice an idle one; each leader moves once; confirms take at most 2 s longer",
+        f"{NOTHING_LOST}; goals: a drain takes at most twice an idle one, each leader moves once, "
+        "and confirms take at most 2 s longer",
         roll_busy,
         expected_crashes=SLOW_REPLICA,
     ),

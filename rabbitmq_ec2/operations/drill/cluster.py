@@ -69,6 +69,7 @@ class WatchedCluster:
         self.failed_probes: dict[str, str] = {}
         """The first failure that each node's probe reported."""
         self.figures: dict[str, float] = {}
+        self.goals: dict[str, bool] = {}
         self.accounts: dict[str, History] = {}
         """For the report: what a fault measured, and the traffic that it brought."""
         self._began = datetime.now(UTC)
@@ -176,7 +177,7 @@ class WatchedCluster:
         """The crashes that `read_logs` has seen, including those on instances that are gone."""
         by_instance: dict[str, list[str]] = {}
         for line in self._logged.values():
-            by_instance.setdefault(f"{line.node} {line.instance_id}", []).append(line.message)
+            by_instance.setdefault(f"{line.node} {line.instance_id}", []).append(f"{line.time} {line.message}")
         return [crash for instance, lines in by_instance.items() for crash in find_crashes(instance, lines)]
 
     def _tell_clients(self) -> None:

@@ -45,6 +45,7 @@ def page(cluster: str, results: Sequence[Result]) -> str:
 
 def _cells(result: Result) -> list[str]:
     figures = [f"{name.replace('_', ' ')}: {value:g}" for name, value in result.figures.items()]
+    goals = [f"goal {'met' if is_met else 'missed'}: {goal}" for goal, is_met in result.goals.items()]
     after = f", replaced after {result.options.replace_after:.0f} s" if result.options.replace_after else ""
     return [
         result.drill.name,
@@ -55,7 +56,7 @@ def _cells(result: Result) -> list[str]:
         _seconds(result.gap(BALANCED), "-"),
         _lost(result),
         ", ".join(f"{name} after {seconds:.0f} s" for name, seconds in result.alarms.items()) or "none",
-        "; ".join([*(result.failures or ["as expected"]), *figures]),
+        "; ".join([*(result.failures or ["as expected"]), *goals, *figures]),
     ]
 
 

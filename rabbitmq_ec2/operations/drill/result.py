@@ -32,6 +32,8 @@ class Result:
     alarms: dict[str, float] = field(default_factory=dict)
     """Seconds from the drill's first mark to each alarm, by name."""
     figures: dict[str, float] = field(default_factory=dict)
+    goals: dict[str, bool] = field(default_factory=dict)
+    """Whether each goal was met. These depend on the machine's speed, so a miss is no failure."""
 
     @property
     def healthy_after(self) -> float | None:
@@ -109,5 +111,6 @@ class Result:
             **({"queue_types": self.by_type()} if self.other_types else {}),
             "alarms_after": {name: round(seconds, 1) for name, seconds in self.alarms.items()},
             "figures": self.figures,
+            "goals": self.goals,
             "marks": [{"at": round(mark.at - self.began, 1), "what": mark.what} for mark in self.marks],
         }

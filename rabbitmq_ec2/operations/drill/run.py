@@ -52,7 +52,7 @@ def run_drill(
         result.failures += traffic.failures()
         result.accounts, result.other_types = traffic.accounts(), traffic.other_types()
         result.marks = list(cluster.marks)
-        result.figures = cluster.figures
+        result.figures, result.goals = cluster.figures, cluster.goals
         first = min((mark.at for mark in result.marks), default=result.began)
         result.alarms = {name: at - first for name, at in cluster.alarms.items() if at >= first}
         result.samples = [sample for sample in cluster.samples if sample.at >= result.began]
@@ -95,7 +95,7 @@ def _check_logs(cluster: WatchedCluster, result: Result) -> None:
     checked = [crash for crash in cluster.crashes() if crash.is_in_plugin or crash.broker.split()[0] not in unwritable]
     if crashes := [crash for crash in checked if not crash.is_expected(result.drill.expected_crashes)]:
         file = cluster.directory / "crashes.log"
-        file.write_text("".join(f"{crash.broker}:\n{crash.text}\n\n" for crash in crashes))
+        file.write_text("".join(f"{crash.summary}\n{crash.text}\n\n" for crash in crashes))
         result.failures.append(
             f"unexpected crashes: {len(crashes)}, see {file}. First: {printable(crashes[0].summary)}"
         )

@@ -9,6 +9,7 @@ import pytest
 
 from rabbitmq_ec2.cluster.health import crashed_queues
 from rabbitmq_ec2.operations.clients.broker import broker_of
+from rabbitmq_ec2.operations.drill.crashes import Pattern
 from tests.lab.amqp_client import consume, publish
 from tests.lab.apart.checkouts import deployed, under_traffic
 from tests.lab.deployed import wait_until_ready
@@ -22,7 +23,10 @@ MESSAGES = 50
 NEVER = 2**63 - 1
 TTL_POLICY = {"pattern": "^payments$", "priority": 100, "definition": {"message-ttl": NEVER}}
 """A restart hides the crash on a consumer's timeout for the first 30 minutes of a queue's life, but not this one."""
-CALLERS = (r"basic\.cancel.*case_clause", r"rabbit_fifo_dlx_worker.*exit: \{error,ra_command_failed\}")
+CALLERS = (
+    Pattern("rabbit_channel", "case_clause"),
+    Pattern("rabbit_fifo_dlx_worker", r"exit: \{error,ra_command_failed\}", loops=True),
+)
 """The crashes of a crashed queue's channels and dead-letter workers."""
 
 

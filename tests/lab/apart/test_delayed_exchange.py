@@ -368,7 +368,7 @@ def test_each_virtual_host_has_its_own(broker: Brokers, name: str) -> None:
     assert delay_queues(broker, "one") == []
 
 
-@pytest.mark.expects_crash("already_started.*_amq.delayed.a_virtual_host_that_was_deleted")
+@pytest.mark.expects_crash(process="_amq.delayed.a_virtual_host_that_was_deleted", reason="already_started")
 def test_a_virtual_host_that_was_deleted_under_traffic_can_be_made_again(broker: Brokers, name: str) -> None:
     """A delayed message that comes after its queues were deleted, and before its exchanges are, declares a queue, which
     is never deleted: what is left of the virtual host goes in one piece, here at once."""
@@ -456,7 +456,7 @@ The table cannot be given to a store that is still ending or has not restarted y
 """
 
 
-@pytest.mark.expects_crash("reason: killed .*id,rabbitmq_metadata")
+@pytest.mark.expects_crash(process="id,rabbitmq_metadata", reason="reason: killed", loops=True)
 def test_nothing_is_dropped_while_the_node_does_not_know_its_exchanges(broker: Brokers, name: str) -> None:
     """Its metadata store ends, as after a failed write, and with it the tables in which bindings are looked up."""
     with broker.channel() as channel:

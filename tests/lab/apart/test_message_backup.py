@@ -210,7 +210,7 @@ def test_the_plugin_and_rabbitmq_export_the_same_objects(team, monkeypatch):
         assert [same(one, other) for one, other in zip(items, typed[section], strict=True)] == [True] * len(items)
 
 
-@pytest.mark.expects_crash("cowboy_stream_h.*(invalid_byte|unexpected_end)")  # RabbitMQ's own export fails
+@pytest.mark.expects_crash(process="cowboy_stream_h", reason="invalid_byte|unexpected_end")  # RabbitMQ's own export
 def test_without_the_plugin_only_the_object_with_a_latin_1_name_is_missing(team, monkeypatch):
     with team.channel() as channel:
         channel.queue_declare("q", durable=True)

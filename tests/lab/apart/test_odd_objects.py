@@ -172,7 +172,12 @@ def test_status_names_each_object_that_breaks_a_listing(cluster):
         assert name in text
 
 
-@pytest.mark.expects_crash(r"mc_amqpl,from_091, \[decimal")  # the source has no plugin to store a decimal in a stream
+# The source has no plugin to store a decimal in a stream.
+@pytest.mark.expects_crash(
+    process="rabbit_(channel|fifo_dlx_worker|amqqueue_process)|ra_server_proc",
+    reason=r"mc_amqpl,from_091, \[decimal",
+    loops=True,
+)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_virtual_host_migrates_beside_any_objects(source, cluster, seed, tmp_path):
     assert agent_pass(source, odd=TEAM, calm=TEAM) == []

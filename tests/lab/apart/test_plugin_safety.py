@@ -116,7 +116,8 @@ def test_an_unreadable_queue_serves_ordinary_consumers_and_is_reported(brokers):
         channel.queue_delete("strange")
 
 
-@pytest.mark.expects_crash("reason: killed .*quorum_failover", "reason: shutdown .*plugin_part_failover")
+@pytest.mark.expects_crash(process="quorum_failover", reason="reason: killed", loops=True)
+@pytest.mark.expects_crash(process="id,failover", reason="reason: shutdown")
 def test_a_part_that_keeps_crashing_fails_alone_and_starts_again(brokers):
     found = "".join(brokers.evaluate(KEEP_CRASHING).split())
     assert "failover=>failed" in found

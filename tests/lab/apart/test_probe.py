@@ -84,7 +84,8 @@ def test_it_triggers_no_backup_shows_as_no_team_and_leaves_nothing_behind(lab, c
     assert PROBE_VHOST not in command(checkouts, "status", "--json") + command(checkouts, "dead-letters", "list")
 
 
-@pytest.mark.expects_crash(r"ra_server_sup\}.*reason: killed", r"badmatch,\{error,\{shutdown,delete")  # no log, no stop
+@pytest.mark.expects_crash(process=r"ra_server_sup\}", reason="reason: killed")  # no log, no stop
+@pytest.mark.expects_crash(process="rabbit_channel|ra_server_proc", reason=r"badmatch,\{error,\{shutdown,delete")
 def test_it_finds_a_stalled_log_a_stuck_id_server_and_a_wrong_size_limit(lab):
     for number, breakage in enumerate(OTHER_FAULTS.values()):
         evaluate(lab, number, breakage.begin)

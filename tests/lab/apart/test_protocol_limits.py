@@ -238,14 +238,14 @@ def test_a_full_queue_never_acknowledges_an_mqtt_publish(broker, capped, version
         assert (answers[-1], answers.count(0)) == (refusal, depth(channel, queue))
 
 
-@pytest.mark.expects_crash("rabbit_stomp_reader.*basic.nack")  # RabbitMQ's STOMP plugin does not handle a nack
+@pytest.mark.expects_crash(process="rabbit_stomp_reader", reason="function_clause.*basic.nack")  # it handles no nack
 def test_a_full_queue_closes_a_stomp_connection_without_a_receipt(broker, capped):
     with broker.channel(vhost=capped, user=capped) as channel, stomp(capped) as client:
         answers = [client.publish("/queue/full", LARGE).partition("\n")[0] for _ in range(6)]
         assert (answers[-1], answers.count("RECEIPT")) == (CLOSED, depth(channel, "full"))
 
 
-@pytest.mark.expects_crash("rabbit_stomp_reader")
+@pytest.mark.expects_crash(process="rabbit_stomp_reader", reason="server_initiated_close.*is deleted")
 def test_a_deleted_user_loses_its_stomp_connection(broker):
     name = team(broker, "dismissed")
     with stomp(name) as client:
@@ -362,7 +362,7 @@ def test_amqp_1_0_sessions_and_receivers_are_limited(broker, limit):
     assert f"over {limit} (2 on one node)" in broker.evaluate(script)
 
 
-@pytest.mark.expects_crash("rabbit_stomp_reader")  # whenever the broker closes a STOMP connection
+@pytest.mark.expects_crash(process="rabbit_stomp_reader", reason="server_initiated_close.*over max_consumers")
 def test_stomp_and_stream_subscriptions_are_limited(broker):
     name = team(broker, "subscriptions", max_consumers=2, definitions={"queues": [{"name": "s", "arguments": STREAM}]})
     with stomp(name) as client:

@@ -9,7 +9,7 @@ from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
 from tests.lab.apart.brokers import plain_brokers
 
-pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.expects_crash("reason: killed|exit: killed")]
+pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
 HERE = {"x-queue-leader-locator": "client-local"}
 AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish", **HERE}
@@ -68,6 +68,7 @@ def take(channel, name, seconds=30):
         return next(own.consume(name, auto_ack=True, inactivity_timeout=seconds))[2]
 
 
+@pytest.mark.expects_crash(process="id,rabbit_fifo_dlx_worker", reason="reason: killed", loops=True)
 def test_crashing_dead_letter_workers_back_off_and_leave_their_supervisor_alone(brokers):
     names = [f"work-{number}" for number in range(12)]
     with brokers.channel() as channel:
@@ -85,12 +86,13 @@ def test_crashing_dead_letter_workers_back_off_and_leave_their_supervisor_alone(
             channel.queue_delete(name)
 
 
-@pytest.mark.expects_crash("not_found")
+@pytest.mark.expects_crash(process="rabbit_fifo_dlx_worker", reason=r"badmatch,\{error,not_found\}|reason: killed")
 def test_the_worker_of_a_deleted_queue_is_not_restarted(brokers):
     brokers.evaluate('supervisor:start_child(rabbit_fifo_dlx_sup, [rabbit_misc:r(<<"/">>, queue, <<"deleted">>)]).')
     assert brokers.evaluate(CRASH_FOR_10_SECONDS % DEAD_LETTER_WORKERS) == "0"
 
 
+@pytest.mark.expects_crash(process="id,(rabbit_fifo_dlx_sup|safeguard_dead_letters)", reason="reason: killed")
 @pytest.mark.parametrize(
     ("name", "fault"),
     [
@@ -121,7 +123,9 @@ def test_a_crashing_delay_worker_backs_off_and_loses_nothing(brokers):
         assert take(channel, "due") == b"due"
 
 
-@pytest.mark.expects_crash("reached_max_restart_intensity")
+@pytest.mark.expects_crash(
+    process=r"id,rabbit_(core_metrics_gc|\w+_membership_reconciliation)", reason="reason: killed", loops=True
+)
 @pytest.mark.parametrize(
     "process", ["rabbit_core_metrics_gc", "rabbit_quorum_queue_periodic_membership_reconciliation"]
 )
@@ -168,7 +172,8 @@ def test_a_timeout_of_never_survives_the_loss_of_the_consumers_node(brokers):
     brokers.wait()
 
 
-@pytest.mark.expects_crash("rabbit_mqtt")
+@pytest.mark.expects_crash(process="rabbit_mqtt_retainer", reason="killed", loops=True)
+@pytest.mark.expects_crash(process="rabbit_mqtt_sup|tcp_listener|ranch_|application_master", reason="killed")
 def test_one_virtual_hosts_retained_messages_cannot_end_mqtt_and_a_stopped_plugin_returns(tmp_path):
     image = ensure_image(cache_directory(), DEBIAN)
     with plain_brokers(image, tmp_path, count=1, cluster=22, plugins=[NAME, "rabbitmq_mqtt"]) as broker:
@@ -196,7 +201,8 @@ def test_a_virtual_host_can_be_deleted_on_a_node_that_has_no_retained_messages_f
         assert broker.evaluate(f"{delete}, {handles}.") == "true"
 
 
-@pytest.mark.expects_crash("%2F_payments", "ra_server_sup", "rabbit_fifo_dlx_worker")
+@pytest.mark.expects_crash(process="%2F_payments", reason="erlang.start_timer", loops=True)
+@pytest.mark.expects_crash(process="ra_server_sup", reason="reason: shutdown")
 def test_a_queue_that_crashed_without_the_safeguards_returns_with_its_messages(tmp_path):
     with plain_brokers(ensure_image(cache_directory(), DEBIAN), tmp_path, count=1, cluster=22) as broker:
 
@@ -225,6 +231,7 @@ timer:sleep(1000).
 """
 
 
+@pytest.mark.expects_crash(process="safeguard_watchdog", reason="exit: killed")
 def test_the_crash_report_of_a_process_with_a_large_state_is_short(brokers):
     output = brokers.root / "srv/1/output"
     before = output.stat().st_size

@@ -17,10 +17,11 @@ import yaml
 from rabbitmq_ec2.cluster.protocols import OPTIONAL
 from rabbitmq_ec2.cluster.user_secrets import secret_name
 from rabbitmq_ec2.operations.clients.broker import broker_of, lab_server_name
+from rabbitmq_ec2.operations.drill.crashes import Pattern
 from tests.lab.clients.applications import COMMANDS, OTHER_PROTOCOLS, running
 from tests.lab.deployed import copy_project, wait_until_ready
 
-KILLED_CONNECTION = r"initial call: supervisor:rabbit_connection_helper_sup/1 .* exception exit: killed"
+KILLED_CONNECTION = Pattern("initial call: supervisor:rabbit_connection_helper_sup/1", "exception exit: killed")
 """A broker that stops kills the client connections that have not closed in time."""
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.expects_crash(KILLED_CONNECTION)]

@@ -10,7 +10,7 @@ from rabbitmq_ec2.operations import logs
 from rabbitmq_ec2.operations.drill import run
 from rabbitmq_ec2.operations.drill.catalog import BY_NAME
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
-from rabbitmq_ec2.operations.drill.crashes import Crash, find_crashes
+from rabbitmq_ec2.operations.drill.crashes import Crash, Pattern, find_crashes
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab import broker_logs
 from tests.unit.drill.test_report import result
@@ -46,6 +46,18 @@ REQUEST = """\
 [error] <0.1020.0>       in call from rabbit_mgmt_wm_nodes:all_nodes_raw/0 (rabbit_mgmt_wm_nodes.erl:52)
 [error] <0.1019.0> Ranch listener a, connection process <0.1019.0>, stream 1 had its request process <0.1020.0> exit
 """
+IN_PLUGIN = REQUEST.replace("proplists.erl", "quorum_status_api.erl")
+WAS_KILLED = Pattern("id,quorum_repair", "reason: killed")
+
+
+def crashed(call, *reason, name="[]"):
+    """A process's own report."""
+    lines = [f"initial call: {call}", f"registered_name: {name}", "exception exit:  " + "\n".join(reason)]
+    return Crash("node", [["crasher:", *lines, "ancestors: [rabbit_sup]"]])
+
+
+def spawned(*reason):
+    return Crash("node", [["Error in process <0.7.0> on node b1@localhost with exit value:", *reason]])
 
 
 def crashes(text):
@@ -81,7 +93,7 @@ def test_other_errors_and_names_that_quote_a_report_are_no_crashes():
 
 def test_a_pattern_spans_a_crash_s_reports_and_excuses_no_other_crash():
     found = crashes(SERVER + KILLED + KILLED.replace("0.911", "0.912").replace("killed", "badarg"))
-    patterns = ["exit: on_purpose .*rabbit_node_monitor_sup", "reason: killed .*quorum_repair"]
+    patterns = [Pattern("rabbit_node_monitor_sup", "exit: on_purpose"), WAS_KILLED]
     assert [crash.is_expected(patterns) for crash in found] == [True, True, False]
 
 
@@ -90,11 +102,98 @@ def test_a_process_id_is_another_process_after_a_restart():
 
 
 @pytest.mark.parametrize(
-    "frame", ["in call from quorum_status_api:read/2 (quorum_status_api.erl:22)", "{mfargs,{quorum_repair,start_link"]
+    ("frames", "module"),
+    [
+        ("lists rabbit_quorum_queue rabbit_channel", None),
+        ("rabbit_quorum_queue rabbit_queue_type safeguard_declarations rabbit_channel", None),
+        ("lists safeguard_declarations rabbit_channel", "safeguard_declarations"),
+        ("rabbit_queue_type safeguard_declarations delayed_exchange_broker", "delayed_exchange_broker"),
+        ("quorum_compat quorum_compat_queue", "quorum_compat"),
+    ],
 )
-def test_a_routine_crash_is_expected_unless_the_plugin_is_in_it(frame):
+def test_a_crash_in_the_plugin_needs_its_module_named_but_a_guard_that_only_calls_rabbitmq_does_not(frames, module):
+    crash = crashed("rabbit_channel:init/1", "badarg", *(f"in call from {m}:f/1 ({m}.erl:1)" for m in frames.split()))
+    assert crash.plugin_module == module
+    assert crash.is_expected([Pattern("rabbit_channel", "badarg")]) is (module is None)
+    assert crash.is_expected([Pattern("rabbit_channel", "badarg.*quorum_compat_queue|badarg")]) is (module is None)
+    assert crash.is_expected([Pattern("rabbit_channel", f"badarg.*{module or 'rabbit_quorum_queue'}")])
+
+
+def test_a_routine_crash_is_expected_unless_the_plugin_is_in_it():
     assert [crash.is_expected() for crash in crashes(REQUEST)] == [True]
-    assert [crash.is_expected() for crash in crashes(f"{REQUEST}[error] <0.1019.0> {frame}")] == [False]
+    assert [crash.is_expected() for crash in crashes(IN_PLUGIN)] == [False]
+
+
+def test_a_process_of_the_plugin_needs_its_module_named():
+    [crash] = crashes(KILLED + "[error] <0.909.0>  {mfargs,{quorum_repair,start_link,[]}}")
+    assert not crash.is_expected([Pattern("plugin_part_failover", "reason: killed")])
+    assert crash.is_expected([WAS_KILLED])
+
+
+@pytest.mark.parametrize(
+    ("process", "reason"),
+    [("", "enospc"), (".*", "enospc"), (r"\w+:init", "enospc"), ("ra_log", ""), ("ra_log", "error")],
+)
+def test_a_pattern_must_name_a_process_and_a_reason(process, reason):
+    with pytest.raises(ValueError, match="Name both"):
+        Pattern(process, reason)
+
+
+@pytest.mark.parametrize(("args", "kwargs"), [(["not_found"], {}), ([], {"reason": "not_found"})])
+def test_a_marker_must_name_a_process_and_a_reason(args, kwargs):
+    item = SimpleNamespace(nodeid="test_it", iter_markers=lambda _: [SimpleNamespace(args=args, kwargs=kwargs)])
+    with pytest.raises(pytest.UsageError, match=r"test_it: .*process="):
+        broker_logs.patterns_of(item)
+
+
+def test_a_pattern_does_not_see_the_state_or_the_messages_and_does_not_take_a_frame_for_the_process():
+    state = ["** Generic server ra_log_wal terminating", "** When Server state == {enospc,rabbit_channel}"]
+    own = ["crasher:", "exception exit: badarg (rabbit_channel.erl:1)", "ancestors: []", "messages: [enospc]"]
+    crash = Crash("node", [[*state, "** Reason for termination ==", "** badarg"], own])
+    patterns = [Pattern("ra_log_wal", "badarg"), Pattern("ra_log_wal", "enospc"), Pattern("rabbit_channel", "badarg")]
+    assert [pattern.excuses(crash) for pattern in patterns] == [True, False, False]
+
+
+def series(report, seconds, name=lambda _: "[]"):
+    """One crash at each of these seconds."""
+    return crashes(
+        "".join(
+            f"2026-12-27 13:{at // 60:02}:{at % 60:02}.6+00:00 [error] <0.{number}.0> {line}\n"
+            for number, at in enumerate(seconds)
+            for line in ["crasher:", f"registered_name: {name(number)}", *report]
+        )
+    )
+
+
+REPLICA = [
+    "initial call: ra_server_proc:init/1",
+    "exception exit: bad_return_from_state_f snapshots/4 file already exists",
+]
+WORKER = ["initial call: rabbit_fifo_dlx_worker:init/1", "exception exit: {error,ra_command_failed}"]
+READER = ["initial call: rabbit_reader:init/3", "exception exit: channel_termination_timeout"]
+
+
+@pytest.mark.parametrize(
+    ("found", "is_routine"),
+    [
+        pytest.param(series(REPLICA, range(5), lambda _: "q"), False, id="one replica keeps crashing"),
+        pytest.param(series(REPLICA, range(4), lambda _: "q"), True, id="and recovers"),
+        pytest.param(series(REPLICA, range(0, 600, 60), lambda _: "q"), True, id="once in each round"),
+        pytest.param(series(REPLICA, [1] * 500, lambda n: f"q{n}"), True, id="many replicas at once"),
+        pytest.param(series(WORKER, [1] * 500 + [9] * 500), True, id="many without a name at once"),
+        pytest.param(series(WORKER, range(0, 140, 16)), False, id="without a name for minutes"),
+        pytest.param(series(READER, range(200)), True, id="one client after another"),
+    ],
+)
+def test_a_crash_loop_is_never_routine(found, is_routine):
+    assert all(crash.is_expected() for crash in found) is is_routine
+    assert ("in a crash loop" in found[-1].summary) is not is_routine
+
+
+def test_a_supervisor_that_gives_up_is_a_loop_which_a_pattern_must_allow():
+    [crash] = crashes(KILLED + KILLED.replace("killed", "reached_max_restart_intensity"))
+    assert not crash.is_expected([WAS_KILLED])
+    assert crash.is_expected([replace(WAS_KILLED, loops=True)])
 
 
 @pytest.fixture
@@ -115,8 +214,8 @@ def drilled(tmp_path, monkeypatch):
 
 
 def test_a_drill_fails_on_a_crash_that_it_does_not_expect_and_saves_the_report(drilled, tmp_path):
-    assert drilled({"i-1": KILLED, "i-2": REQUEST}, ["reason: killed"]) == []
-    [failure] = drilled({"i-1": SERVER, "i-2": KILLED}, ["reason: killed"])
+    assert drilled({"i-1": KILLED, "i-2": REQUEST}, [WAS_KILLED]) == []
+    [failure] = drilled({"i-1": SERVER, "i-2": KILLED}, [WAS_KILLED])
     assert "mq-a i-1: initial call: rabbit_node_monitor:init/1, exception exit: on_purpose" in failure
     assert "errorContext: child_terminated" in (tmp_path / "crashes.log").read_text()
 
@@ -126,8 +225,14 @@ def test_only_stock_rabbitmq_on_a_node_that_cannot_write_may_crash_for_any_reaso
     assert drilled({"i-1": SERVER}, node=broken, unwritable_nodes=1) == []
     assert drilled({"i-1": SERVER}, node=healthy, unwritable_nodes=1)
     assert drilled({"i-1": SERVER}, node=broken)
-    in_plugin = f"{REQUEST}[error] <0.1019.0> (quorum_status_api.erl:22)"
-    assert drilled({"i-1": in_plugin}, node=broken, unwritable_nodes=1)
+    assert drilled({"i-1": IN_PLUGIN}, node=broken, unwritable_nodes=1)
+
+
+def test_a_drill_knows_when_each_crash_was(tmp_path):
+    cluster = WatchedCluster(SimpleNamespace(environment=load_environment("local")), tmp_path)
+    line = logs.Line("1970-01-01T00:01:40.250+00:00", "mq-a", "i-1", "", "rabbitmq", KILLED.splitlines()[0])
+    cluster._logged["1"] = line
+    assert [crash.at for crash in cluster.crashes()] == [100]
 
 
 def test_a_drill_that_cannot_read_the_logs_fails(drilled, monkeypatch):
@@ -143,7 +248,7 @@ def test_lab_tests_see_each_crash_once_and_a_pattern_lasts_as_long_as_its_cluste
     watched, log = broker_logs.BrokerLogs(), tmp_path / "log"
     watched.watch_file(tmp_path, "b1", log)
     log.write_text(SERVER + KILLED)
-    assert ["on_purpose" in crash.text for crash in watched.unexpected(["reason: killed"])] == [True]
+    assert ["on_purpose" in crash.text for crash in watched.unexpected([WAS_KILLED])] == [True]
     log.write_text(SERVER + KILLED + KILLED.replace("0.911", "0.912"))
     assert watched.unexpected([]) == []
     watched.watch_file(tmp_path / "another", "b1", tmp_path / "its log")
@@ -153,14 +258,15 @@ def test_lab_tests_see_each_crash_once_and_a_pattern_lasts_as_long_as_its_cluste
 
 @pytest.mark.parametrize(("options", "is_routine"), [("{spawn_opt,[{priority,max}]}", True), ("", False)])
 def test_a_stop_may_kill_the_tls_sender_of_a_peer_but_not_of_a_client(options, is_routine):
-    report = ["supervisor: {<0.247.0>,tls_dyn_connection_sup}", "reason: killed", f"tls_sender,start_link,[[{options}"]
+    report = ["supervisor: {<0.247.0>,tls_dyn_connection_sup}", "errorContext: child_terminated", "reason: killed"]
+    report += [f"offender: [{{mfargs,{{tls_sender,start_link,[[{options}"]
     assert Crash("node", [report]).is_expected() is is_routine
 
 
 @pytest.mark.parametrize(("reason", "is_routine"), [("{error,ra_command_failed}", True), ("badarg", False)])
 def test_a_dead_letter_worker_may_lose_its_queue_while_it_starts(reason, is_routine):
     own = ["crasher:", "initial call: rabbit_fifo_dlx_worker:init/1", f"exception exit: {reason}"]
-    crash = Crash("node", [own, ["{mfargs,{safeguard_dead_letters,start_worker,undefined}},"]])
+    crash = Crash("node", [own, ["offender: [{mfargs,{safeguard_dead_letters,start_worker,undefined}},"]])
     assert crash.is_expected() is is_routine
 
 
@@ -175,32 +281,35 @@ def test_a_management_request_may_end_with_the_node_that_it_asks(reason, is_rout
 @pytest.mark.parametrize(("error", "is_routine"), [("file already exists", True), ("I/O error", False)])
 def test_an_old_snapshot_may_outlast_its_deletion_while_it_is_open(error, is_routine):
     report = [f'{{{{nocatch,{{error,"delete file snapshots/1_2D56: {error}"}}}},', " {ra_snapshot,delete,2,[]}]}"]
-    assert Crash("node", [report]).is_expected() is is_routine
+    assert spawned(*report).is_expected() is is_routine
 
 
 @pytest.mark.parametrize(("error", "is_routine"), [("file already exists", True), ("I/O error", False)])
 def test_a_follower_may_restart_over_a_snapshot_that_it_has_open(error, is_routine):
     report = ["error:{bad_return_from_state_function,", f' {{error, "delete file q/snapshots/4_1539: {error}"}}}}']
-    assert Crash("node", [report]).is_expected() is is_routine
+    assert crashed("ra_server_proc:init/1", *report).is_expected() is is_routine
 
 
 @pytest.mark.parametrize(
     ("reason", "is_routine"), [("{erpc,noconnection}", True), ("{badkey,5}", True), ("eio", False)]
 )
 def test_the_sender_of_a_snapshot_may_lose_its_receiver_or_its_entries(reason, is_routine):
-    assert Crash("node", [[f"{{{reason},", " [{ra_server_proc,send_snapshots,9,[]}]}"]]).is_expected() is is_routine
+    assert spawned(f"{{{reason},", " [{ra_server_proc,send_snapshots,9,[]}]}").is_expected() is is_routine
 
 
 @pytest.mark.parametrize(("reason", "is_routine"), [("{timeout,{q,n}}", True), ("{error,enospc}", False)])
 def test_a_queue_may_go_while_reconciliation_waits_for_its_new_replica(reason, is_routine):
     report = ["** {{badmatch,", f"  {reason}}},", " [{rabbit_quorum_queue,do_add_member,4,"]
-    assert Crash("node", [report]).is_expected() is is_routine
+    report += [
+        '[{file,"rabbit_quorum_queue.erl"}]}, {safeguard_replicas,handle_info,3,[{file,"safeguard_replicas.erl"}'
+    ]
+    assert crashed("rabbit_quorum_queue_periodic_membership_reconciliation:init/1", *report).is_expected() is is_routine
 
 
 @pytest.mark.parametrize(("reason", "is_routine"), [("noconnect", True), ("{error,eio}", False)])
 def test_the_sender_of_a_stream_may_lose_its_replica(reason, is_routine):
     report = [f"** {{{{badmatch,{reason}}},", " [{osiris_replica_reader,maybe_send_committed_chunk_id,1,"]
-    assert Crash("node", [report]).is_expected() is is_routine
+    assert crashed("osiris_replica_reader:init/1", *report).is_expected() is is_routine
 
 
 @pytest.mark.parametrize("child", ["rabbit_channel_sup", "ra_server_sup"])
@@ -227,6 +336,6 @@ def test_a_stall_may_hold_a_channel_or_a_replica_until_it_is_killed(child):
     ],
 )
 def test_a_stall_may_outlast_a_vote_or_the_declaration_or_deletion_of_a_queue(reason, is_expected):
-    crash = Crash("node", [f"exception exit: {reason}".splitlines()])
+    crash = crashed("ra_server_proc:init/1" if "ra_log_meta" in reason else "rabbit_channel:init/1", reason)
     assert crash.is_expected(BY_NAME["efs-stall-3"].expected_crashes) is is_expected
     assert not crash.is_expected(BY_NAME["lose-one"].expected_crashes)

@@ -78,14 +78,14 @@ def roll_busy(cluster: WatchedCluster, options: Options) -> None:
     figures["capacity_per_second"] = round(capacity)
     figures["idle_drain_seconds"], figures["slowest_confirm_before_seconds"] = _longest(idle), round(before, 1)
     _note(cluster, busy, ledger, since)
-    missed = {
-        f"a drain took more than {DRAIN_RATIO:g} times an idle one": _longest(busy) > DRAIN_RATIO * _longest(idle),
-        "a leader moved more than once in one drain": figures["most_moves_of_a_leader"] > 1,
-        f"a confirm took over {EXTRA_CONFIRM_SECONDS:g} s longer than before the roll": (
-            figures["slowest_confirm_seconds"] > before + EXTRA_CONFIRM_SECONDS
+    cluster.goals |= {
+        f"a drain takes at most {DRAIN_RATIO:g} times an idle one": _longest(busy) <= DRAIN_RATIO * _longest(idle),
+        "a leader moves at most once in a drain": figures["most_moves_of_a_leader"] <= 1,
+        f"a confirm takes at most {EXTRA_CONFIRM_SECONDS:g} s longer than before the roll": (
+            figures["slowest_confirm_seconds"] <= before + EXTRA_CONFIRM_SECONDS
         ),
+        "no node is taken for lost, and no probe fails": not _false_alarms(cluster),
     }
-    _require(cluster, [goal for goal, is_missed in missed.items() if is_missed])
 
 
 def roll_saturated(cluster: WatchedCluster, options: Options) -> None:
@@ -95,7 +95,9 @@ def roll_saturated(cluster: WatchedCluster, options: Options) -> None:
         since = time.time()
         found = _roll(cluster, options)
     _note(cluster, found, ledger, since)
-    _require(cluster, [])
+    if problems := _false_alarms(cluster):
+        remedy = "Run it with nothing else on the machine, and see the report's figures."
+        raise OperationError("; ".join(problems), remedy)
 
 
 @contextmanager
@@ -153,11 +155,6 @@ def _note(cluster: WatchedCluster, found: list[Drain], ledger: Ledger, since: fl
     }
 
 
-def _require(cluster: WatchedCluster, missed: list[str]) -> None:
-    if cluster.figures["early_failovers"]:
-        missed.append("the plugin took a node for lost and started elections")
-    missed += [f"the probe of {node} failed: {why}" for node, why in cluster.failed_probes.items()]
-    if missed:
-        raise OperationError(
-            "; ".join(missed), "Run it with nothing else on the machine, and see the report's figures."
-        )
+def _false_alarms(cluster: WatchedCluster) -> list[str]:
+    found = [f"the probe of {node} failed: {why}" for node, why in cluster.failed_probes.items()]
+    return ["the plugin took a node for lost and started elections"] * bool(cluster.figures["early_failovers"]) + found

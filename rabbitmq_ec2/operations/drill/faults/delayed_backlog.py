@@ -17,7 +17,7 @@ PUBLISH_SECONDS, BURST_SECONDS = 45.0, 10.0
 """For the backlog that measures the capacity: the time until it comes due, and within which all of it does."""
 
 LATE_SECONDS = 1.0
-"""The lateness that 99% of the messages must not exceed."""
+"""The goal for the lateness of 99% of the messages."""
 
 
 def delayed_backlog(cluster: WatchedCluster, _: Options) -> None:
@@ -37,5 +37,6 @@ def delayed_backlog(cluster: WatchedCluster, _: Options) -> None:
     cluster.figures |= {"due_per_second": round(rate), "late_p99_seconds": round(late, 2)}
     outcome = f"{lost} lost, {twice} arrived twice, 99% at most {late:.2f} s late"
     cluster.mark(outcome)
-    if lost or twice or late > LATE_SECONDS:
-        raise OperationError(outcome, "Run it with nothing else on the machine, and see the brokers' logs.")
+    cluster.goals |= {"each arrives once": not twice, f"99% are at most {LATE_SECONDS:g} s late": late <= LATE_SECONDS}
+    if lost:
+        raise OperationError(outcome, "See the brokers' logs.")

@@ -6,6 +6,7 @@ Each stores nothing and ends only the sender's own request, session or connectio
 import re
 from typing import NamedTuple
 
+from rabbitmq_ec2.operations.drill.crashes import Pattern
 from tests.lab.apart.values.samples import TEXT
 
 
@@ -15,7 +16,7 @@ class Refusal(NamedTuple):
     case: str
     error: str
     """What the sender gets."""
-    crash: str = ""
+    crash: Pattern | None = None
     """The crash report, if there is one."""
 
 
@@ -27,13 +28,13 @@ REFUSALS = (
     Refusal(
         r"amqp091\|(queue|exchange|binding|consumer)\|[^|]+\|(float|double) (nan|-?inf)\|",
         "Amqp091: the connection is closed",
-        r"initial call: rabbit_reader:.*rabbit_binary_parser:parse_table",
+        Pattern("rabbit_reader", "rabbit_binary_parser:parse_table"),
     ),
     # A stream offset that is neither a number nor text.
     Refusal(
         r"amqp091\|consumer\|x-stream-offset\|(true|false|void|bytes|[\w ]*(array|table)[\w ]*)\|",
         "Amqp091: 541",
-        r"initial call: rabbit_channel:.*osiris_log,resolve_offset_location",
+        Pattern("rabbit_channel", "osiris_log,resolve_offset_location"),
     ),
     # A reserved annotation in the `modified` outcome.
     Refusal(r"amqp10\|modified\|mine\|", _INTERNAL + "settle_op_from_outcome"),
@@ -45,7 +46,7 @@ REFUSALS = (
     Refusal(
         r"amqp091\|consumer\|x-stream-filter\|(deep|mixed|empty) array\|",
         "Amqp091: 541",
-        r"initial call: rabbit_channel:.*osiris_bloom,init_matcher",
+        Pattern("rabbit_channel", "osiris_bloom,init_matcher"),
     ),
     Refusal(
         r"amqp10\|filter\|rabbitmq:stream-filter\|(deep|mixed|empty) list\|", _INTERNAL + "osiris_bloom,init_matcher"
@@ -57,7 +58,7 @@ REFUSALS = (
     Refusal(
         r"http\|binding\|[^|]+\|(null|mixed list)\|",
         r"Http: POST bindings/\S+ 500",
-        r"initial call: cowboy_stream_h:.*null_not_allowed",
+        Pattern("cowboy_stream_h", "null_not_allowed"),
     ),
     # A stream's size that is out of range: the import ignores the refusal.
     Refusal(r"definitions\|queue\|x-stream-[\w-]+-bytes\|", "Definitions: the import declared nothing"),
@@ -73,36 +74,36 @@ REFUSALS = (
     Refusal(
         rf"stream\|queue\|[\w-]+-(bytes|size)\|({_NO_INTEGER})\|",
         "Streams: the connection is closed",
-        r"initial call: rabbit_stream_reader:.*rabbit_stream_manager:stream_queue_arguments",
+        Pattern("rabbit_stream_reader", "rabbit_stream_manager:stream_queue_arguments"),
     ),
     # A maximum age that is not text.
     Refusal(
         r"http\|policy\|max-age\|(?!text )",
         r"Http: PUT policies/\S+ 500",
-        r"initial call: cowboy_stream_h:.*rabbit_amqqueue:check_max_age",
+        Pattern("cowboy_stream_h", "rabbit_amqqueue:check_max_age"),
     ),
     # Invalid text that is not ASCII: the refusal that quotes it cannot be encoded.
     Refusal(
         r"(http|definitions)\|[^|]+\|[^|]+\|text (latin-1|emoji)\|",
         r"Http: (PUT|POST) \S+ 500",
-        r"initial call: cowboy_stream_h:.*thoas_encode.*:halt_response",
+        Pattern("cowboy_stream_h", "thoas_encode.*:halt_response"),
     ),
     Refusal(
         r"stomp\|[^|]+\|[^|]+\|emoji\|",
         "Stomp12: the connection is closed",
-        r"initial call: rabbit_stomp_reader:.*iolist_size.*PRECONDITION_FAILED.*rabbit_stomp_frame,serialize",
+        Pattern("rabbit_stomp_reader", "iolist_size.*PRECONDITION_FAILED.*rabbit_stomp_frame,serialize"),
     ),
     # A property of more than 255 bytes.
     Refusal(
         r"stomp\|header\|[^|]+\|(256|5000) bytes\|",
         "Stomp12: .*content_properties_shortstr_overflow",
-        r"initial call: rabbit_stomp_reader:.*content_properties_shortstr_overflow",
+        Pattern("rabbit_stomp_reader", "content_properties_shortstr_overflow"),
     ),
     # A session that does not outlive its connection cannot subscribe with QoS 1 (docs/clients.md).
     Refusal(r"mqtt\|connect\|session-expiry\|uint 0\|", "Mqtt5: reason code 0x80"),
 )
 
-JSON_LISTING = r"initial call: cowboy_stream_h:.*invalid_byte"
+JSON_LISTING = Pattern("cowboy_stream_h", "invalid_byte")
 """The first attempt at a listing that JSON cannot express. Any request that ends in it still fails its case."""
 
 CRASHES = [JSON_LISTING, *(refusal.crash for refusal in REFUSALS if refusal.crash)]
