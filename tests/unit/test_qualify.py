@@ -142,7 +142,24 @@ def test_only_tests_that_ran_and_passed_count(tmp_path, body, expected):
 @pytest.mark.parametrize("upgrade", [Outcome(1, [], True), Outcome(0, ["test_it"], True), None])
 def test_the_lines_are_given_only_if_every_step_passed(upgrade):
     outcomes = dict.fromkeys((CLUSTER, *BROKER_TESTS), Outcome(1, [], True)) | ({UPGRADE: upgrade} if upgrade else {})
-    site = SimpleNamespace(outcomes=outcomes, log_of=str)
+    site = SimpleNamespace(outcomes=outcomes, log_of=str, left_out=[])
     versions = releases.choose("production", {"rabbitmq": "4.3.9"}, ENVIRONMENTS)
     is_qualified, lines = command.verdict(site, "production", *versions)
     assert is_qualified == ("    version: 4.3.9" in lines) == (upgrade == Outcome(1, [], True))
+
+
+@pytest.mark.parametrize("failures", [[], ["test_of_that_guard"]])
+def test_a_guard_that_is_left_out_is_named_and_only_a_failing_test_disqualifies(failures):
+    outcomes = dict.fromkeys((CLUSTER, *BROKER_TESTS), Outcome(1, [], True)) | {"guards": Outcome(1, failures, True)}
+    site = SimpleNamespace(outcomes=outcomes, log_of=str, left_out=["m:f/1: a queue can crash"])
+    is_qualified, lines = command.verdict(site, "production", *releases.choose("production", {}, ENVIRONMENTS))
+    assert is_qualified == (not failures)
+    assert "warning  m:f/1: a queue can crash" in lines
+    assert any("without the guards" in line for line in lines) == is_qualified
+
+
+def test_the_steps_name_files_that_exist_and_have_every_test_of_the_guards():
+    names = [name for patterns in BROKER_TESTS.values() for name in command.broker_tests(patterns)]
+    files = {command.PROJECT / name.partition("::")[0] for name in names}
+    assert [file for file in files if not file.exists()] == []
+    assert files > set(command.PROJECT.glob("tests/lab/apart/test_safeguard_*.py"))

@@ -207,7 +207,11 @@ def broker_image() -> Path:
 def plain_brokers(
     image: Path, directory: Path, count: int, *, plugins: Sequence[str] = (NAME,), cluster: int = 0, namespace: str = ""
 ) -> Iterator[Brokers]:
-    """Brokers until the context ends; nothing of them is left. By default with the delayed-message exchange."""
+    """Brokers until the context ends; nothing of them is left. By default with the delayed-message exchange.
+
+    `make qualify` replaces `image`, so that none of its tests can pass on other versions than those in its verdict.
+    """
+    image = Path(os.environ.get("BROKER_IMAGE") or image)
     root, upper, work = (directory / name for name in ("root", "upper", "work"))
     for place in (root, upper, work):
         place.mkdir(parents=True)

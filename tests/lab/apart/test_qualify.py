@@ -1,4 +1,4 @@
-"""`make qualify` from RabbitMQ 4.2 to 4.3 on Erlang 27, with release files that are served on loopback."""
+"""`make qualify` of RabbitMQ 4.3 on Erlang 27, also from 4.2, with release files that are served on loopback."""
 
 import json
 import os
@@ -41,10 +41,31 @@ def qualify(directory, versions, *variables):
     (project / "environments/mine.yaml").write_text(json.dumps(settings | {"name": "mine", "versions": versions}))
     environment = os.environ | {"SSL_CERT_FILE": str(directory / "ca.pem")}
     command = ["make", "qualify", "ENV=mine", *variables]
-    done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
-    print(done.stdout, done.stderr, f"The logs are in {project}/qualify-report.")
+    print(f"The logs are in {project}/qualify-report.")
+    lines = []
+    with subprocess.Popen(command, cwd=project, env=environment, stdout=subprocess.PIPE, text=True) as child:
+        for line in child.stdout:
+            print(line, end="", flush=True)
+            lines.append(line)
     assert not (STATE_ROOT / LAB).exists()
-    return done
+    return subprocess.CompletedProcess(command, child.returncode, "".join(lines))
+
+
+def unsigned(releases, publishers, name, version):
+    [file] = releases.glob(f"{name}-{version}-*.rpm")
+    source = publishers.url(file.name.replace(version, "{version}"))
+    return {"version": version, "source": source, "sha256": sha256(file)}
+
+
+def on_productions_erlang(releases, publishers, rabbitmq):
+    """Adds the files that are built for Erlang 27 to `releases`, and returns `versions` with that RabbitMQ."""
+    consul = publishers.profile()["consul"]
+    shutil.copytree(ensure_image(cache_directory(), SERIES, print) / RELEASES, releases, dirs_exist_ok=True)
+    return {
+        "rabbitmq": unsigned(releases, publishers, "rabbitmq-server", rabbitmq),
+        "erlang": unsigned(releases, publishers, "erlang", ERLANG),
+        "consul": consul,
+    }
 
 
 def test_a_forged_package_is_not_qualified_and_runs_nowhere(tmp_path, releases, publishers):
@@ -56,26 +77,21 @@ def test_a_forged_package_is_not_qualified_and_runs_nowhere(tmp_path, releases, 
     assert "no signature of rabbitmq" in (tmp_path / "project/qualify-report/install.log").read_text()
 
 
+def test_the_labs_rabbitmq_is_qualified_on_productions_erlang(tmp_path, releases, publishers):
+    version = publishers.profile()["rabbitmq"]["version"]
+    done = qualify(tmp_path, on_productions_erlang(releases, publishers, version))
+    assert done.returncode == 0
+    assert f"Qualified: RabbitMQ {version}, Erlang {ERLANG}, " in done.stdout
+    assert "guard left out" not in done.stdout
+
+
 def test_the_next_series_is_qualified_on_productions_erlang(tmp_path, releases, publishers):
-    profile = publishers.profile()
-    newer = profile["rabbitmq"]["version"]
-    shutil.copytree(ensure_image(cache_directory(), SERIES) / RELEASES, releases, dirs_exist_ok=True)
-
-    def unsigned(name, version):
-        [file] = releases.glob(f"{name}-{version}-*.rpm")
-        source = publishers.url(file.name.replace(version, "{version}"))
-        return {"version": version, "source": source, "sha256": sha256(file)}
-
-    versions = {
-        "rabbitmq": unsigned("rabbitmq-server", RABBITMQ),
-        "erlang": unsigned("erlang", ERLANG),
-        "consul": profile["consul"],
-        "delayed_plugin": {"version": "4.2.0", "source": "distribution", "required": False},
-    }
+    newer = publishers.profile()["rabbitmq"]["version"]
+    versions = on_productions_erlang(releases, publishers, RABBITMQ)
+    versions["delayed_plugin"] = {"version": "4.2.0", "source": "distribution", "required": False}
     done = qualify(tmp_path, versions, f"RABBITMQ={newer}")
     assert done.returncode == 0
     assert f"passed   upgrade from RabbitMQ {RABBITMQ}" in done.stdout
     lines = yaml.safe_load(done.stdout.rpartition("\n\n")[2])
-    assert lines == {
-        "versions": {"rabbitmq": {"version": newer, "sha256": unsigned("rabbitmq-server", newer)["sha256"]}}
-    }
+    digest = unsigned(releases, publishers, "rabbitmq-server", newer)["sha256"]
+    assert lines == {"versions": {"rabbitmq": {"version": newer, "sha256": digest}}}

@@ -4,6 +4,7 @@ Exit code 0: qualified. 1: a test failed. 2: bad input. 4: nothing could be test
 """
 
 import argparse
+import json
 import os
 import signal
 import subprocess
@@ -29,21 +30,28 @@ from rabbitmq_ec2.settings.findings import EnvironmentErrors
 from rabbitmq_ec2.settings.versions import Versions
 from tests.lab.apart.publishers import Publishers
 from tests.lab.deployed import PROJECT, copy_project
+from tests.lab.qualify.guards import LEFT_OUT
 from tests.lab.qualify.releases import ARCHITECTURE, PROGRAMS, broker_recipe, changes, choose, fetch, served
 
 LAB, PORT, CIDR = "qualify", 4640, "10.79.0.0/16"
 
 CLUSTER = "install, verify and node loss"
 CLUSTER_TESTS = (
+    "tests/lab/qualify/guards.py",
     "tests/lab/test_verify.py::test_a_healthy_cluster_passes_and_nothing_is_left",
     "tests/lab/test_drills.py",
 )
 BROKER_TESTS = {
-    "delayed messages": ("delayed_exchange", "delayed_amqp10", "delayed_losses"),
-    "queue semantics": ("queue_semantics",),
-    "backups": ("message_backup",),
-    "other protocols": ("protocol_limits",),
+    "guards": ("test_safeguard_*.py", "test_interrupted_declarations.py", "test_leader_changes.py"),
+    "values": ("test_values.py::test_a_sample_of_values_does_no_harm",),
+    "plugin safety": ("test_plugin_safety.py", "test_plugin_authorization.py"),
+    "delayed messages": ("test_delayed_exchange.py", "test_delayed_amqp10.py", "test_delayed_losses.py"),
+    "queue semantics": ("test_queue_semantics.py",),
+    "team limits": ("test_team_limits.py",),
+    "backups": ("test_message_backup.py",),
+    "other protocols": ("test_protocol_limits.py",),
 }
+"""By step, patterns of files in tests/lab/apart."""
 UPGRADE, UPGRADE_TESTS = "upgrade", ("tests/lab/qualify/upgrade.py",)
 
 OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
@@ -85,6 +93,8 @@ class Site:
     def __init__(self, directory: Path, report: Path, authority: trustme.CA) -> None:
         self.project, self.report = copy_project(directory / "project"), report
         self.outcomes: dict[str, Outcome] = {}
+        self.left_out: list[str] = []
+        """A line for each of the plugin's guards that does not fit these versions."""
         self._settings = yaml.safe_load((self.project / "environments/local.yaml").read_text())
         for file in (self.project / "environments").iterdir():
             file.unlink()
@@ -133,13 +143,22 @@ class Site:
             raise
 
 
+def broker_tests(patterns: Sequence[str]) -> list[str]:
+    """Arguments for pytest. A pattern that fits no file is passed on, and fails its step."""
+    folder = "tests/lab/apart"
+    found = (sorted(file.name for file in (PROJECT / folder).glob(pattern)) or [pattern] for pattern in patterns)
+    return [f"{folder}/{name}" for names in found for name in names]
+
+
 def run_tests(site: Site, current: Versions, candidate: Versions, files: Path, publishers: Publishers) -> None:
     site.configure(served(candidate, publishers.url))
     if not site.test(CLUSTER, CLUSTER_TESTS).has_started:
         return  # the packages may be forged, and must not be installed elsewhere
+    if (site.project / LEFT_OUT).exists():
+        site.left_out = json.loads((site.project / LEFT_OUT).read_text())
     site.variables["BROKER_IMAGE"] = str(ensure_image(cache_directory(), broker_recipe(candidate, files), say))
     for step, names in BROKER_TESTS.items():
-        site.test(step, [f"tests/lab/apart/test_{name}.py" for name in names], OWN_NETWORK)
+        site.test(step, broker_tests(names), OWN_NETWORK)
     if changes(current, candidate):
         site.configure(served(current, publishers.url))
         site.configure(served(candidate, publishers.url), "candidate.yaml")
@@ -164,9 +183,11 @@ def verdict(site: Site, name: str, current: Versions, candidate: Versions) -> tu
             lines += [f"           and {len(more)} more" for more in [outcome.failures[SHOWN_FAILURES:]] if more]
         else:
             lines.append(f"passed   {title}")
+    lines += [f"warning  {line}" for line in site.left_out]
     if any(step not in site.outcomes or site.outcomes[step].failures for step in steps):
         return False, [*lines, "", f"Not qualified: {describe(candidate)}."]
-    lines += ["", f"Qualified: {describe(candidate)}."]
+    without = ", without the guards that the warnings name" if site.left_out else ""
+    lines += ["", f"Qualified: {describe(candidate)}{without}."]
     if not edits:
         return True, [*lines, f"The environment {name} has these versions already, so there was no upgrade to test."]
     return True, [*lines, f"Change these lines in the environment file of {name}:", "", *edits]

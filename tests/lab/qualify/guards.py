@@ -1,0 +1,20 @@
+"""Part of the first step of `make qualify`: notes the guards that the nodes left out, for the verdict."""
+
+import json
+
+import pytest
+
+from rabbitmq_ec2.cluster.left_out import left_out_guards
+from rabbitmq_ec2.operations.clients.broker import broker_of
+from tests.lab.deployed import PROJECT, Lab, wait_until_ready
+
+pytestmark = pytest.mark.lab
+
+LEFT_OUT = "left-out.json"
+
+
+def test_every_node_says_which_guards_it_left_out(lab: Lab) -> None:
+    nodes = wait_until_ready(lab, lambda _: True)
+    status = broker_of(lab.deployment).plugin_status()
+    assert len(status) == len(nodes)
+    (PROJECT / LEFT_OUT).write_text(json.dumps(left_out_guards(status)))
