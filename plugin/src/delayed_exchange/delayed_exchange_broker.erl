@@ -21,7 +21,7 @@
 %% For the boot step, and for other nodes
 -export([register/0, unregister/0, figures/1]).
 %% For the other modules
--export([is_delay_queue/1, led_queues/0, leads/1, exchange_of/1, exists/1, remove_if_unused/1, show_late/1]).
+-export([is_delay_queue/1, led_queues/0, leads/1, exchange_of/1, exists/1, remove_if_unused/1, show_late/1, fence/1]).
 -export([client/0, consume/1, is_consumer/1, stop_consuming/2, hear/2, settle/3, hold_until/5, deliver/4]).
 -export([is_stray/1, due/1, size/1, left/1, released/1, expires/1, set_aside_ttl/1, targets/2]).
 
@@ -60,17 +60,21 @@ unregister() ->
 description() -> [{name, ?TYPE}, {description, <<"Delayed messages, replicated">>}].
 serialise_events() -> false.
 
-validate(X) ->
+validate(#exchange{name = Name} = X) ->
     case inner_type(X) of
         T when T =:= undefined; T =:= ?TYPE ->
             rabbit_misc:protocol_error(precondition_failed, "Invalid argument, 'x-delayed-type' must be an existing "
                                        "exchange type other than x-delayed-message", []);
-        T -> _ = rabbit_exchange:check_type(T), (inner(X)):validate(X)
+        T ->
+            _ = rabbit_exchange:check_type(T),
+            raise(reported(Name, quorum_names:check(queue_of(Name)))),
+            (inner(X)):validate(X)
     end.
 
-%% The delay queue must exist before the client gets declare-ok, because it may publish at once.
+%% The delay queue must exist before the client gets declare-ok, because it may publish at once. A virtual host also
+%% calls this when it starts, which a taken name must not prevent.
 create(Serial, #exchange{name = Name} = X) ->
-    ensure_queue(Name),
+    _ = ensure_queue(Name),
     (inner(X)):create(Serial, X).
 
 validate_binding(X, B) ->
@@ -91,7 +95,7 @@ route(X, Msg) -> route(X, Msg, #{}).
 route(#exchange{name = Name} = X, Msg, Options) ->
     case is_delayed(Msg) of
         false -> route_now(inner_type(X), X, Msg, Options);
-        true -> has_queue(Name) orelse ensure_queue(Name), [queue_of(Name)]
+        true -> has_queue(Name) orelse raise(ensure_queue(Name)), [queue_of(Name)]
     end.
 
 route_now(<<"topic">>, #exchange{name = Name}, Msg, _) -> delayed_exchange_topic:route(Name, mc:routing_keys(Msg));
@@ -174,20 +178,24 @@ is_delay_queue(_) -> false.
 
 has_queue(XName) -> rabbit_amqqueue:exists(queue_of(XName)).
 
-%% Takes the lock even if the queue exists, because remove_if_unused/1 may be deleting it.
-ensure_queue(XName) -> locked(XName, fun() -> has_queue(XName) orelse declare_queue(XName, true) end).
+%% Takes the lock even if the queue exists, because remove_if_unused/1 may be deleting it. Returns the refusal if
+%% the queue's name is taken, and raises any other failure.
+ensure_queue(XName) -> locked(XName, fun() -> has_queue(XName) orelse declare_queue(XName) end).
 
-declare_queue(#resource{virtual_host = VHost} = XName, IsFirst) ->
+declare_queue(#resource{virtual_host = VHost} = XName) ->
     Args = [{<<"x-queue-type">>, longstr, <<"quorum">>},
             {<<"x-overflow">>, longstr, <<"reject-publish">>},
             {<<"x-delivery-limit">>, long, -1} | probe_arguments(XName)],
     Q = amqqueue:new(queue_of(XName), none, true, false, none, Args, VHost, #{user => ?INTERNAL_USER},
                      rabbit_quorum_queue),
-    case rabbit_queue_type:declare(amqqueue:make_internal(Q, XName), node()) of
+    Declare = fun() -> rabbit_queue_type:declare(amqqueue:make_internal(Q, XName), node()) end,
+    Result = case plugin_parts:is_on(safeguards) of
+                 true -> Declare(); % its guard checks the name
+                 false -> quorum_names:declare(queue_of(XName), Declare)
+             end,
+    case Result of
         {New, _} when New =:= new; New =:= existing -> delayed_exchange_manager:look();
-        {protocol_error, _, _, [_, _, _, cluster_not_formed]} when IsFirst ->
-            end_strays(queue_of(XName)),
-            declare_queue(XName, false);
+        {protocol_error, precondition_failed, _, _} -> reported(XName, Result);
         Other -> rabbit_misc:protocol_error(resource_error, "~ts has no queue for delayed messages: ~0p",
                                             [rabbit_misc:rs(XName), Other])
     end.
@@ -199,16 +207,18 @@ probe_arguments(XName) ->
                               {<<"x-queue-leader-locator">>, longstr, <<"client-local">>},
                               {<<"x-max-length">>, long, 10}]].
 
-%% RabbitMQ deletes a virtual host's queues, then its exchanges, then the virtual host. A publish in between declares the
-%% delay queue again. RabbitMQ then deletes only its record, and its members keep running and block a later declaration.
-%% Call this under the lock, once a declaration could create the record but start no member: these then belong to no queue.
-end_strays(QName) ->
-    [ra:force_delete_server(quorum_queues, {Ra, Node})
-     || {ok, Ra} <- [rabbit_queue_type_util:qname_to_internal_name(QName)], Node <- rabbit_nodes:list_running()].
+reported(XName, {protocol_error, precondition_failed, Format, Args} = Refusal) ->
+    plugin_parts:report("~ts cannot get its queue for delayed messages; " ++ Format, [rabbit_misc:rs(XName) | Args]),
+    Refusal;
+reported(_, Result) -> Result.
 
-%% The delay queues whose leader is on this node.
+raise({protocol_error, Kind, Format, Args}) -> rabbit_misc:protocol_error(Kind, Format, Args);
+raise(_) -> ok.
+
+%% The delay queues whose leader is on this node. Under a shared name, the messages may be another team's.
 led_queues() ->
-    [Name || #resource{name = <<?PREFIX, _/binary>>} = Name <- rabbit_db_queue:list(), leads(Name)].
+    [Name || #resource{name = <<?PREFIX, _/binary>>} = Name <- rabbit_db_queue:list(), leads(Name),
+             not quorum_names:is_shared(Name)].
 
 leads(QName) ->
     case rabbit_amqqueue:lookup(QName) of
@@ -234,7 +244,7 @@ remove_if_unused(QName) ->
             ok ?= fence(5000),
             {ok, Q} ?= rabbit_amqqueue:lookup(QName),
             {ok, 0} ?= quorum_compat_queue:query(Q, query_messages_total),
-            false ?= exists(XName),
+            false ?= exists(XName) orelse quorum_names:is_shared(QName),
             {ok, _} ?= rabbit_amqqueue:delete(Q, false, false, ?INTERNAL_USER),
             removed
         else

@@ -8,7 +8,6 @@
 %% Exclusive queues of one connection that do not count toward `max-queues`, because `max-connections` bounds them.
 %% A clean MQTT session has one for each QoS. FREE_QUEUES in rabbitmq_ec2/cluster/limits.py is the same.
 -define(FREE, 2).
--define(NOT_FORMED, {protocol_error, internal_error, _, [_, _, _, cluster_not_formed]}).
 
 %% The caller has authorized the declaration. A publish may also declare a delay queue, which is internal.
 declare(Declare, Asked, Node) ->
@@ -18,24 +17,15 @@ declare(Declare, Asked, Node) ->
         end,
     amqqueue:get_type(Q) =:= rabbit_stream_queue andalso plugin_parts:runs(quorum_compat)
         andalso quorum_compat_overflow:prepare_stream(Q),
-    case Declare(Q, Node) of
-        ?NOT_FORMED = Error -> case members(Q) of [] -> Error; Before -> declare_again(Declare, Q, Node, Before) end;
-        Result -> Result
+    case amqqueue:get_type(Q) of
+        rabbit_quorum_queue -> for_import(quorum_names:declare(amqqueue:get_name(Q), fun() -> Declare(Q, Node) end));
+        _ -> Declare(Q, Node)
     end.
 
-%% A member that starts late on a busy node, or outlives a deletion, keeps running without a queue and blocks its name.
-%% This error means that the queue's record did not exist. So a member that ran both before and after belongs to none.
-declare_again(Declare, Q, Node, Before) ->
-    case Declare(Q, Node) of
-        ?NOT_FORMED ->
-            [ra:force_delete_server(quorum_queues, Id) || {Id, _} = Member <- members(Q), lists:member(Member, Before)],
-            Declare(Q, Node);
-        Result -> Result
-    end.
-
-members(Q) ->
-    [{{Name, Node}, Pid} || {ok, Name} <- [rabbit_queue_type_util:qname_to_internal_name(amqqueue:get_name(Q))],
-                            Node <- [node() | nodes()], Pid <- [rpc:call(Node, erlang, whereis, [Name], 5000)], is_pid(Pid)].
+%% An import of definitions, which runs in a worker pool, ignores a refusal unless it is raised.
+for_import({protocol_error, precondition_failed, "choose another name" ++ _ = Format, Args} = Refusal) ->
+    case get(worker_pool_worker) of true -> rabbit_misc:precondition_failed(Format, Args); _ -> Refusal end;
+for_import(Result) -> Result.
 
 %% MQTT gives the exclusive queue of a clean session the node's default type, and a quorum queue cannot be exclusive.
 typed(Q) ->

@@ -290,14 +290,6 @@ def test_a_queue_that_was_created_without_max_priority_accepts_a_declaration_wit
     assert declare(channel, name, {"x-max-priority": 10}).queue == name
 
 
-def test_a_member_that_outlived_its_queue_does_not_block_the_name(broker, channel):
-    declare(channel, "stray")
-    lookup = '{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"stray">>))'
-    broker.evaluate(f'{lookup}, ok = rabbit_amqqueue:internal_delete(Q, <<"test">>).')
-    declare(channel, "stray")
-    assert (send(channel, "stray"), drain(channel, "stray")) == (1, [0])
-
-
 def test_a_conditional_delete_closes_at_most_the_channel(broker, channel, name):
     declare(channel, name)
     with pytest.raises(ChannelClosedByBroker, match="if_empty=False"):
