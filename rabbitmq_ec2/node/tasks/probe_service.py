@@ -94,7 +94,8 @@ class ProbeService:
             if not self._is_saturated():
                 raise
             log.info("the broker's CPU is saturated, so the probe checks only that messages move: %s", failure)
-            probe(self._endpoint(), host.node, delays=False, seconds=SATURATED_STEP_SECONDS, classic=True)
+            classic = host.cluster.config.get("queue_types.classic.enabled") != "false"
+            probe(self._endpoint(), host.node, delays=False, seconds=SATURATED_STEP_SECONDS, classic=classic)
 
     def _is_saturated(self) -> bool:
         with suppress(Unreachable):

@@ -81,6 +81,19 @@ def test_only_a_saturated_broker_passes_with_a_classic_queue(probing, world, mon
     assert "failing" in probing.states(120)
 
 
+def test_a_saturated_broker_without_classic_queues_passes_with_a_slow_quorum_queue(probing, world, monkeypatch):
+    def check(*_, classic=False, seconds=STEP_SECONDS, **__):
+        if classic:
+            raise ProbeError("declarations", "the queue type is not enabled")
+        if seconds < 30:
+            raise ProbeError("confirms", "no confirm")
+
+    probing.host.cluster = replace(probing.host.cluster, config={"queue_types.classic.enabled": "false"})
+    world.loopback.on(f"GET /api/nodes/rabbit%40{NODE}", {"run_queue": 60, "processors": 2})
+    monkeypatch.setattr(probe_service, "probe", check)
+    assert probing.states(300) == {"passing"}
+
+
 def test_short_failures_never_add_up(probing):
     for _ in range(5):
         probing.error = ProbeError("declarations", "timeout")
