@@ -16,8 +16,8 @@ Probe = Mapping[str, str]
 
 class Objection(NamedTuple):
     reason: str
-    is_lasting: bool
-    """False if a peer's result is merely pending, which takes about a minute at most."""
+    worse_peers: tuple[str, ...] = ()
+    """The peers that serve less than the node. Empty if a result is merely missing."""
 
 
 def objection(node: str, probes: Mapping[str, Probe]) -> Objection | None:
@@ -25,12 +25,12 @@ def objection(node: str, probes: Mapping[str, Probe]) -> Objection | None:
     if node not in probes:
         return None
     peers = {name: probe for name, probe in probes.items() if name != node}
-    for name, probe in peers.items():
-        if _working(probe) < _working(probes[node]):
-            return Objection(f"{name} cannot take over from {node}: its probe of {probe['function']} is failing", True)
+    if worse := tuple(name for name, probe in peers.items() if _working(probe) < _working(probes[node])):
+        function = peers[worse[0]]["function"]
+        return Objection(f"{worse[0]} cannot take over from {node}: its probe of {function} is failing", worse)
     for name, probe in peers.items():
         if probe.get("state") == "pending":
-            return Objection(f"the probe of {name} has no result yet", False)
+            return Objection(f"the probe of {name} has no result yet")
     return None
 
 

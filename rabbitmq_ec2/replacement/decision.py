@@ -9,6 +9,12 @@ from rabbitmq_ec2.cluster.takeover import Objection
 DOWN_SECONDS = 300.0
 """A node without a broker is left this long to recover by itself: longer than a boot or a broker restart takes."""
 
+GIVE_WAY_SECONDS = 300.0
+"""A node loses its turn once the same peer has served less than it for this long.
+
+The probes see a condition of the whole cluster, such as a memory alarm, begin and end up to two minutes apart.
+"""
+
 
 @dataclass(frozen=True)
 class NodeState:
@@ -26,6 +32,13 @@ class NodeState:
     """How long it has been seen not running."""
     objection: Objection | None = None
     """Why its peers cannot take over from it."""
+    objection_seconds: float = 0.0
+    """The longest time for which one peer has been seen serving less than it, without a break."""
+
+    @property
+    def gives_way(self) -> bool:
+        """Whether a peer has to be replaced first. A shorter objection only makes the node wait."""
+        return self.objection_seconds >= GIVE_WAY_SECONDS
 
     @property
     def is_broken(self) -> bool:
@@ -59,9 +72,12 @@ def decide(nodes: Sequence[NodeState], lock_holder: str | None, leave: int = 0) 
     reason = _problems(unhealthy)
     for node in outdated:
         if node.is_running and unhealthy in ([], [node]) and lock_holder in (None, node.name):
-            if not node.objection:
+            # A request that was made must be renewed. The node itself waits for the objection to end.
+            if not node.objection or (lock_holder and not node.gives_way):
                 return Decision("drain", node.name)
             reason = node.objection.reason
+            if not node.gives_way:
+                break
     return Decision("wait", reason=reason or f"{lock_holder} holds the maintenance lock")
 
 

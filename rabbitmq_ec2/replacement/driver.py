@@ -1,7 +1,7 @@
 """Carries out the decisions of `decision.py`. A driver can be stopped at any point, and another one continues."""
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Literal
 
@@ -43,6 +43,7 @@ class Driver:
         self._aws, self._table, self._names, self._clock = aws, table, names, clock or Clock()
         self._is_outdated, self._say, self._prepare, self._objection = is_outdated, say, prepare, objection
         self._down_since: dict[object, float] = {}
+        self._worse_since: dict[str, dict[str, float]] = {}
         self._terminated: set[str] = set()
         self._stuck = StuckDrain(self._clock)
         self._request: MaintenanceLock | None = None
@@ -69,7 +70,7 @@ class Driver:
         nodes = {node.name: node for node in self.nodes}
         lock = MaintenanceLock(self._table, "", "", self._clock).read_unexpired()
         probes = {node.name: node.probe for node in self.nodes if node.probe is not None}
-        self.states = [replace(self._state(one), objection=takeover.objection(one.name, probes)) for one in self.nodes]
+        self.states = [self._with_objection(self._state(one), probes) for one in self.nodes]
         if lock and lock.is_request and self._must_stay(lock.holder_node):
             MaintenanceLock(self._table, lock.holder_node, lock.holder_instance, self._clock).withdraw_request()
         for node in nodes.values():
@@ -91,9 +92,14 @@ class Driver:
 
     def _must_stay(self, name: str) -> bool:
         """Whether a peer of this node is unhealthy, or has to be replaced first."""
-        return any(
-            one.objection and one.objection.is_lasting if one.name == name else one.problem for one in self.states
-        )
+        return any(one.gives_way if one.name == name else one.problem for one in self.states)
+
+    def _with_objection(self, state: NodeState, probes: Mapping[str, takeover.Probe]) -> NodeState:
+        objection, now = takeover.objection(state.name, probes), self._clock.monotonic()
+        before = self._worse_since.get(state.name, {})
+        since = {peer: before.get(peer, now) for peer in (objection.worse_peers if objection else ())}
+        self._worse_since[state.name] = since
+        return replace(state, objection=objection, objection_seconds=now - min(since.values(), default=now))
 
     def _state(self, node: Observation) -> NodeState:
         instance, problem = node.instance, node.problem

@@ -71,9 +71,7 @@ class DrainRequest:
             self._stay()
             return reason
         if (objection := takeover_objection(host)) and not self._is_out_of_service():
-            if objection.is_lasting:
-                self._register()
-            return objection.reason
+            return objection.reason  # if it lasts, the request is withdrawn
         seconds = host.cluster.deregistration_wait_seconds
         if self._serves_until is None:
             log.info("a drain is requested: deregistering from the load balancers")
@@ -102,9 +100,6 @@ class DrainRequest:
 
     def _stay(self) -> None:
         self._isolated.note(False)
-        self._register()
-
-    def _register(self) -> None:
         self._serves_until, self._transferred_at = None, float("-inf")
         if self._deregistered.exists() and self._host.targets.register():
             log.info("the drain is postponed: registered with the load balancers again")

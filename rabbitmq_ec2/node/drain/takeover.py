@@ -16,7 +16,7 @@ def takeover_objection(host: Host) -> takeover.Objection | None:
     try:
         items = {node: host.table.get(f"health/{node}") for node in host.cluster.node_names}
     except AwsError as error:
-        return takeover.Objection(f"cannot read the peers' probes: {error}", is_lasting=False)
+        return takeover.Objection(f"cannot read the peers' probes: {error}")
     reports = {node: record(Health, item) for node, item in items.items() if item}
     probes = {
         node: health.probe

@@ -55,7 +55,7 @@ def objections_to_replacing(seen: Survey, node: Node) -> list[str]:
     is_failing = takeover.is_failing(probes.get(node.name, {}))
     found = objections(seen, but=seen.alarms or () if is_failing else remedied_by_replacing(seen, node))
     objection = takeover.objection(node.name, probes)
-    return [*found, objection.reason] if objection and objection.is_lasting else found
+    return [*found, objection.reason] if objection and objection.worse_peers else found
 
 
 def remedied_by_replacing(seen: Survey, node: Node) -> tuple[str, ...]:

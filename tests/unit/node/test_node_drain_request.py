@@ -123,11 +123,11 @@ def test_a_peer_whose_probe_begins_to_fail_postpones_the_drain(scene):
     scene.world.cluster_runs(NODE, *PEERS)
     probes(scene, c="dead-lettering")
     run(scene, 600)
-    assert scene.done == ["deregister", "register"]
+    assert scene.done == ["deregister"]
     assert "its probe of dead-lettering is failing" in scene.report["detail"]
     probes(scene)
     run(scene, 10)
-    assert "drain" in scene.done
+    assert scene.done == ["deregister", "stop boot", "drain", *STOP]
 
 
 def test_a_queue_that_the_probe_left_behind_holds_back_no_drain(scene):

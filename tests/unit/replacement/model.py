@@ -46,8 +46,9 @@ class Machine:
 class Model(ManualClock):
     """Launch template version 1 is deployed, 2 is the update, and 3 is what its rollback creates."""
 
-    def __init__(self, directory, *, old_agents=False):
+    def __init__(self, directory, *, old_agents=False, deregistration_wait=60):
         super().__init__()
+        self._deregistration_wait, self.deregistered = deregistration_wait, []
         self._directory, self.has_old_agents, self._numbers = directory, old_agents, count()
         self.contents = {"1": "old", "2": "new", "3": "old"}
         self.rabbitmq = {"old": "4.3.6", "new": "4.3.6"}
@@ -61,6 +62,8 @@ class Model(ManualClock):
         """What the agents of release 0.4, which the content `old` has, wait for. Newer agents wait for no queue."""
         self.broken = {}
         """The function that fails, by content and node."""
+        self.flapping = None
+        """A fault of all nodes, which then decides what their probes report."""
         self.write_ms = dict.fromkeys(NAMES, 3)
         self.status, self.is_dead = "UPDATE_COMPLETE", False
         self.breaches, self.stopped = [], []
@@ -213,8 +216,9 @@ class Model(ManualClock):
     def _agent(self, machine):
         content = self.contents[machine.version]
         is_old = self.has_old_agents and content == "old"
-        is_first = self._written.get(f"health/{machine.node}", {}).get("instance_id") != machine.id
-        if machine.runs and (is_first or self.passed % 30 == 0):
+        last = self._written.get(f"health/{machine.node}", {})
+        is_first = last.get("instance_id") != machine.id
+        if machine.runs and (is_first or self.passed % 30 == 0 or last["probe"] != self._probe(machine)):
             versions = {"rabbitmq": self.rabbitmq[content]} if self._answers(machine) else {}
             health = {"instance_id": machine.id, "updated_at": self.stamp(), "versions": versions}
             health |= {"write_ms": self.write_ms[machine.node], "skips_crashed_queues": content != "old"}
@@ -234,6 +238,8 @@ class Model(ManualClock):
                 self._begin_termination(machine)
 
     def _probe(self, machine):
+        if self.flapping and (self.contents[machine.version], machine.node) not in self.broken:
+            return self.flapping.result(machine.id, self.passed)
         function = self.broken.get((self.contents[machine.version], machine.node))
         if not function:
             return {"state": "passing"}
@@ -249,7 +255,7 @@ class Model(ManualClock):
             lock=self._lock(machine),
             targets=Targets(self, [GROUP], machine.id),
             paths=SimpleNamespace(run=self._directory / machine.id, deregistered=self._directory / machine.id / "left"),
-            cluster=SimpleNamespace(deregistration_wait_seconds=60, node_names=NAMES),
+            cluster=SimpleNamespace(deregistration_wait_seconds=self._deregistration_wait, node_names=NAMES),
             run=lambda *_, **__: Result(0, ""),
             member="",
             peers=[],
@@ -351,7 +357,9 @@ class Model(ManualClock):
         self._call(asked["Targets"][0]["Id"]).is_registered = True
 
     def deregister_targets(self, **asked):
-        self._call(asked["Targets"][0]["Id"]).is_registered = False
+        machine = self._call(asked["Targets"][0]["Id"])
+        machine.is_registered = False
+        self.deregistered.append(machine.node)
 
     def describe_launch_template_versions(self, **asked):
         return {"LaunchTemplateVersions": [{"LaunchTemplateData": self.contents[one]} for one in asked["Versions"]]}

@@ -13,6 +13,7 @@ from rabbitmq_ec2.custom_resources.protocol import RejectedError, UnfinishedErro
 from rabbitmq_ec2.replacement.decision import NodeState, decide
 from tests.unit.node.fakes import client_error
 from tests.unit.replacement.busy_model import RPO_SECONDS, BusyModel
+from tests.unit.replacement.flapping import AWS_WAIT, RHYTHMS, Flapping
 from tests.unit.replacement.model import NAMES, A, B, C, Model
 
 SEEDS = int(os.environ.get("REPLACEMENT_SEEDS", "30"))
@@ -200,7 +201,9 @@ def random_fault(model, chance):
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_the_rule_holds_and_the_cluster_heals_in_a_random_order_of_faults(seed, tmp_path):
     chance = random.Random(seed)
-    model = BusyModel(tmp_path, old_agents=seed % 3 == 0)
+    model = BusyModel(tmp_path, old_agents=seed % 3 == 0, deregistration_wait=AWS_WAIT if seed % 2 else 60)
+    if seed % 4 > 1 and not model.has_old_agents:
+        model.flapping = Flapping(random.Random(seed), chance.choice(list(RHYTHMS)))
     if chance.random() < 0.5:
         chance.choice([model.unbootable, model.unlaunchable]).add(("new", chance.choice(NAMES)))
     for _ in range(chance.randint(1, 7)):

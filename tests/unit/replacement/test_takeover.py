@@ -1,5 +1,6 @@
 """No node is drained onto peers that serve less than it does, and some node may always go."""
 
+import random
 from functools import partial
 from itertools import product
 
@@ -8,6 +9,7 @@ import pytest
 from rabbitmq_ec2.cluster.lock import LOCK
 from rabbitmq_ec2.cluster.probe import FUNCTIONS
 from rabbitmq_ec2.cluster.takeover import objection
+from tests.unit.replacement.flapping import AWS_WAIT, RHYTHMS, Flapping
 from tests.unit.replacement.model import NAMES, A, B, C, Model
 
 
@@ -54,3 +56,23 @@ def test_a_request_gives_way_to_a_peer_that_begins_to_fail(model):
     model.later(20, partial(model.broken.update, {("old", C): "confirms"}))
     assert model.deploy() is None
     assert (model.stopped, model.table.get(LOCK)) == ([C, A, B], None)
+    assert model.deregistered == [A, C, A, B]
+
+
+@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("rhythm", RHYTHMS)
+def test_a_fault_that_comes_and_goes_on_all_nodes_changes_no_order_and_withdraws_no_drain(tmp_path, rhythm, seed):
+    model = Model(tmp_path, deregistration_wait=AWS_WAIT)
+    model.flapping = Flapping(random.Random(seed), rhythm)
+    model.wait(100)
+    assert model.deploy() is None
+    assert (model.deregistered, model.stopped, model.breaches) == (NAMES, NAMES, [])
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_node_with_a_fault_of_its_own_still_goes_first_under_such_a_fault(tmp_path, seed):
+    model = Model(tmp_path, deregistration_wait=AWS_WAIT)
+    model.flapping, model.broken = Flapping(random.Random(seed), "minutes"), {("old", C): "logins"}
+    model.wait(100)
+    assert model.deploy() is None
+    assert (model.deregistered, model.breaches) == ([C, A, B], [])
