@@ -68,8 +68,8 @@ def queues_fit_the_instance(environment: Environment) -> Iterator[Violation]:
     if total > (most := recoverable_queues(environment.instance.type)):
         yield Violation(
             (_AT, "max_queues"),
-            f"the teams may declare {total:,} queues, but {environment.instance.type} recovers about {most:,} after "
-            "the loss of a node",
+            f"the teams may declare {total:,} queues, but {environment.instance.type} is estimated to recover "
+            f"{most:,} after the loss of a node",
             "Lower it, or choose a larger instance.type.",
         )
 

@@ -28,7 +28,7 @@ def test_two_teams_fit_a_shipped_environment_on_ebs(tmp_path, name):
         (EBS | teams(3), "ebs.max_size_gib", "1,020 GiB (team0: 340 GiB), but all publishers are blocked at 995 GiB"),
         (EBS | teams(1, queues={"max_stream_bytes": 4 * 1024**3}), "ebs.max_size_gib", "team0: 1,240 GiB"),
         (EBS | teams(1) | {LIMITS: REMOVED}, "ebs.max_size_gib", "team0 has no max_queues"),
-        (teams(2, max_queues=2500), f"{LIMITS}.max_queues", "5,006 queues, but m7i.large recovers about 5,000"),
+        (teams(2, max_queues=2500), f"{LIMITS}.max_queues", "5,006 queues, but m7i.large is estimated to"),
         (teams(2, max_channels=200_000), LIMITS, "blocked at 4.8 GiB"),
         (teams(2, max_consumers=33_000), f"{LIMITS}.max_consumers", "66,500 file descriptors"),
         (ARCHIVED, "versions.rabbitmq.version", "not enforced before RabbitMQ 4.3"),
