@@ -5,6 +5,7 @@ from __future__ import annotations
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.health import CatchUp, missing_nodes, named
 from rabbitmq_ec2.cluster.limits import PROBE_VHOST
+from rabbitmq_ec2.cluster.queue_names import with_shared_names
 from rabbitmq_ec2.node.drain.broken_queues import BrokenQueues
 from rabbitmq_ec2.node.host import Host
 
@@ -27,7 +28,7 @@ class Quorum:
             if reason := self._catch_up.behind(
                 broker, [q for q in queues if (q.vhost, q.name) not in broken], statuses
             ):
-                return reason
+                return with_shared_names(reason, queues)
             critical = broker.quorum_critical()  # RabbitMQ's own check of queues, streams and Khepri
         except NotYet as error:
             return str(error)
@@ -35,4 +36,5 @@ class Quorum:
         short = {(stream.vhost, stream.name) for stream in streams if 0 < len(stream.members) < len(nodes)}
         keys = {(item["virtual_host"], item["name"]) for item in critical} - short - broken
         names = sorted(name for vhost, name in keys if vhost != PROBE_VHOST)  # its queues have one replica
-        return f"without this node, these would lose their majority: {named(names)}" if names else None
+        reason = f"without this node, these would lose their majority: {named(names)}" if names else None
+        return with_shared_names(reason, queues)

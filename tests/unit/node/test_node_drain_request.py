@@ -139,6 +139,17 @@ def test_a_queue_that_the_probe_left_behind_holds_back_no_drain(scene):
     assert "drain" in scene.done
 
 
+def test_a_drain_that_waits_for_queues_with_one_internal_name_says_so(scene):
+    members = [f"rabbit@{name}" for name in (NODE, *PEERS)]
+    queue = {"type": "quorum", "leader": members[0], "members": members, "online": members[:1]}
+    pair = [{**queue, "vhost": "a", "name": "b_c"}, {**queue, "vhost": "a_b", "name": "c"}]
+    scene.world.loopback.on("GET /api/queues", pair)
+    rows = [{"Node Name": member, "Raft State": "follower"} for member in members]
+    scene.world.loopback.on("GET /api/quorum-status", [{**one, "members": rows} for one in pair])
+    run(scene, 30)
+    assert "share the internal name a_b_c" in scene.report["detail"]
+
+
 def test_a_follower_that_always_trails_costs_one_leader_transfer_and_delays_the_drain_by_two_polls(scene):
     indexes, members = count(1000, 1000), [f"rabbit@{name}" for name in (NODE, *PEERS)]
 
