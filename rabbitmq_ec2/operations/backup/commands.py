@@ -194,7 +194,9 @@ def restore(
     if yes and incomplete:
         raise OperationError(
             "the restore is incomplete; everything else is restored",
-            "Fix the causes above, then repeat the command: it resumes, and adds nothing twice.",
+            "Fix the causes above, then repeat the command: it resumes, and adds nothing twice."
+            if plan.obstacles or result.refused
+            else "Repeating the command cannot add the rest. If you need it, use the options that are named above.",
         )
 
 

@@ -15,11 +15,8 @@ from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.backup.replay import Replay, earlier_backup
 from rabbitmq_ec2.operations.backup.scope import Scope, of_vhost, queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
-from rabbitmq_ec2.operations.backup.target import Recovery, Target, moves_messages
+from rabbitmq_ec2.operations.backup.target import NEW_CLUSTER, Recovery, Target, moves_messages
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
-
-NEW_CLUSTER = timedelta(days=7)
-"""For this long, or until it has been restored, a cluster prefers its predecessor's backups and accepts messages."""
 
 SEARCHED, SEARCHED_FOR_HINT = 200, 10
 """How many backups are opened at most, to find a virtual host and to find an earlier state with more objects."""
@@ -44,10 +41,20 @@ class Plan:
     create: Definitions
     left_out: list[str]
     """What was not requested, or is never restored."""
-    incomplete: list[str]
-    """Asked for, and will not come back."""
+    obstacles: list[str]
+    """Asked for, and will come back if the same command is repeated once the cause is fixed."""
+    gaps: list[str] = field(default_factory=list)
+    """Asked for, and only another command can bring it back. So it keeps no recovery open."""
     replay: Replay | None = None
     hint: str = ""
+    warnings: list[str] = field(default_factory=list)
+    ends_recovery: bool = False
+    """Whether it reports that an unfinished recovery of the same scope no longer resumes."""
+
+    @property
+    def incomplete(self) -> list[str]:
+        """Asked for, and will not come back."""
+        return self.obstacles + self.gaps
 
     @property
     def messages(self) -> dict[Queue, int]:
@@ -62,8 +69,9 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     # A new cluster's own backups, taken after the loss, must not hide its predecessor's.
     clusters = [*reversed(seen), target.cluster_id] if is_new else [target.cluster_id, *reversed(seen)]
     begun = _repeated(target, request)
-    source = _resume(catalog, begun) if begun else _choose(catalog, [""] if at else clusters, at, scope)
-    if not (at or begun) and source.cluster_id in seen:
+    resumed = begun if is_new else None
+    source = _resume(catalog, resumed) if resumed else _choose(catalog, [""] if at else clusters, at, scope)
+    if not (at or resumed) and source.cluster_id in seen:
         _require_one_predecessor(catalog, source, seen[source.cluster_id])
     _require_compatible(source, target, messages=False)
     _require_place(scope, target)
@@ -71,16 +79,18 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     plan = Plan(source, found.create, found.left_out, found.incomplete)
     for finding in filter(scope.concerns, source.manifest.findings):
         if finding.kind == DEFINITION:
-            plan.incomplete.append(f"{finding}; {earlier_backup(source)}")
+            plan.gaps.append(f"{finding}; {earlier_backup(source)}")
     if request.definitions_only:
         plan.left_out.append("messages (--definitions-only)")
     elif request.messages or source.cluster_id != target.cluster_id:
         is_recovery = is_new and source.cluster_id != target.cluster_id
-        _add_messages(plan, catalog, target, request, is_recovery=is_recovery, resumes=begun is not None)
+        _add_messages(plan, catalog, target, request, is_recovery=is_recovery)
     elif _seems_to_want_messages(plan, catalog, target, request):
-        plan.incomplete.append("messages (--force does not replay them: add --messages, or else --definitions-only)")
+        plan.gaps.append("messages (--force does not replay them: add --messages, or else --definitions-only)")
     else:
         plan.left_out.append("messages (this cluster may have delivered them since; --messages restores them)")
+    if begun:
+        _mention(plan, begun, scope, resumes=is_new)
     plan.hint = "" if at or scope.into else _hint(catalog, target, plan, scope)
     return plan
 
@@ -97,6 +107,19 @@ def _repeated(target: Target, request: Request) -> Recovery | None:
     return None
 
 
+def _mention(plan: Plan, begun: Recovery, scope: Scope, *, resumes: bool) -> None:
+    """An unfinished recovery is neither resumed nor passed over silently."""
+    what = f"the unfinished restore of the backup {begun.time} of cluster {begun.cluster_id}"
+    if resumes:
+        plan.warnings.append(f"this resumes {what}. To use a later backup, give its time as --at.")
+    elif not (plan.replay and plan.replay.explicit and plan.definitions_from.cluster_id == begun.cluster_id):
+        plan.ends_recovery = begun.vhost == scope.vhost
+        (plan.gaps if plan.ends_recovery else plan.left_out).append(
+            f"the rest of {what} (this cluster is no longer new; --force --at {begun.time} resumes it, "
+            "and refills queues that were deleted since)"
+        )
+
+
 def _resume(catalog: Catalog, begun: Recovery) -> Backup:
     """The same backup again. Newer ones, such as the new cluster's own, lack what is still missing."""
     time = parse_stamp(begun.time)
@@ -111,9 +134,7 @@ def _resume(catalog: Catalog, begun: Recovery) -> Backup:
     )
 
 
-def _add_messages(
-    plan: Plan, catalog: Catalog, target: Target, request: Request, *, is_recovery: bool, resumes: bool
-) -> None:
+def _add_messages(plan: Plan, catalog: Catalog, target: Target, request: Request, *, is_recovery: bool) -> None:
     scope, at = request.scope, request.at
     for backup in _message_backups(catalog, plan.definitions_from):
         if not (request.messages and at and backup.time != at and backup.finished > at):
@@ -123,18 +144,18 @@ def _add_messages(
             "show the accident; its exact time as --at selects it)"
         )
     else:
-        lines = plan.incomplete if request.messages else plan.left_out
+        lines = plan.gaps if request.messages else plan.left_out
         lines.append("messages (there is no message backup until then)")
         return
     _require_compatible(backup, target, messages=True)
     running = not is_recovery or bool(scope.queues or scope.into) or request.attempt > 1
-    explicit = request.messages or target.force or (resumes and running)
-    plan.replay = replay = Replay(backup, scope, explicit, running, request.attempt)
+    plan.replay = replay = Replay(backup, scope, request.messages or target.force, running, request.attempt)
     if backup.is_partial:
         replay.complete = next((one for one in _message_backups(catalog, backup) if not one.is_partial), None)
     replay.plan(target, queues_of(plan.create), at)
     plan.left_out += [f"messages published after {timestamp(backup.time)}", *replay.left_out]
-    plan.incomplete += replay.incomplete
+    plan.obstacles += replay.obstacles
+    plan.gaps += replay.gaps
 
 
 def _message_backups(catalog: Catalog, source: Backup) -> Iterator[Backup]:

@@ -31,8 +31,9 @@ class Replay:
     earlier: int = 0
     """Messages that the same restore has added before."""
     left_out: list[str] = field(default_factory=list)
-    incomplete: list[str] = field(default_factory=list)
-    """Asked for, and will not come back."""
+    obstacles: list[str] = field(default_factory=list)
+    gaps: list[str] = field(default_factory=list)
+    """Both as in Plan."""
 
     def plan(self, target: Target, created: set[Queue], at: datetime | None) -> None:
         """`created`: the queues that the restore declares first. `at`: as the operator gave it."""
@@ -41,7 +42,7 @@ class Replay:
             if not finding.is_missing:
                 self.left_out.append(str(finding))
             elif finding.kind != DEFINITION and self._is_asked(target, finding.vhost):
-                self.incomplete.append(f"{finding}; {self._earlier()}")
+                self.gaps.append(f"{finding}; {self._earlier()}")
         is_pinned = at is not None and timestamp(at) == timestamp(backup.time)
         for job in self._jobs(target.queues | created):
             self._consider(job, target, created, is_pinned=is_pinned)
@@ -64,18 +65,23 @@ class Replay:
         queue, state = job.queue, target.queue(job.queue)
         line = f"{'up to ' if job.only else ''}{job.total:,} {'delayed ' if job.only else ''}messages: {named(*queue)}"
         done = state.restores.get(job.key) if isinstance(state, QueueState) else None
+        at = timestamp(self.backup.time)
         if state is None and queue not in created:
             if not self.explicit or queue[1].startswith("amq."):
                 self.left_out.append(f"{line} (the queue was deleted since, or is server-named)")
             else:
-                at = timestamp(self.backup.time)
-                self.incomplete.append(f"{line} (the queue was deleted after this backup; --at {at} includes it)")
-        elif done is None and not self._is_asked(target, queue[0]):
-            self.left_out.append(f"{line} (this cluster is not new, and may have delivered them; see --messages)")
+                self.gaps.append(f"{line} (the queue was deleted after this backup; --at {at} includes it)")
+        elif done != job.total and not self._is_asked(target, queue[0]):
+            if done is None:
+                self.left_out.append(f"{line} (this cluster is not new, and may have delivered them; see --messages)")
+            else:
+                self.gaps.append(f"{line} (an earlier restore stopped after {done:,}; --messages --at {at} resumes it)")
         elif isinstance(state, str):
-            self.incomplete.append(f"{line} ({state})")
+            self.obstacles.append(f"{line} ({state})")
+        elif done is None and not (self.explicit or target.is_untouched(queue)):
+            self.gaps.append(f"{line} (an earlier restore may have added them; --messages --at {at} adds them anyway)")
         elif state and not done and (why := self._objection(state, is_begun=done == 0, is_pinned=is_pinned)):
-            self.incomplete.append(f"{line} ({why})")
+            self.obstacles.append(f"{line} ({why})")
         else:
             self.earlier += 0 if job.only else done or 0
             if left := job.total - (done or 0):

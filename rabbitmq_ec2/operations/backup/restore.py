@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from rabbitmq_ec2.operations.backup.plan import Plan, Request
 from rabbitmq_ec2.operations.backup.stored import timestamp
-from rabbitmq_ec2.operations.backup.target import Recovery, Target, named
+from rabbitmq_ec2.operations.backup.target import Target, named
 from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions, restore_messages
 from rabbitmq_ec2.settings.ebs import Ebs
 from rabbitmq_ec2.settings.efs import Efs
@@ -41,12 +41,11 @@ def apply(plan: Plan, target: Target, request: Request, mibps: float, say: Say) 
     """`mibps` limits the messages' speed into a running cluster, unless it is 0."""
     source, scope = plan.definitions_from, request.scope
     is_partial = request.definitions_only or scope.queues or scope.into
-    is_recovery = not is_partial and source.cluster_id != target.cluster_id
-    if is_recovery and plan.replay and (plan.replay.explicit or not plan.replay.running):
+    if plan.replay and not plan.replay.running:
         at = timestamp(request.at) if request.at else ""
-        target.record_start(Recovery(scope.vhost, source.cluster_id, timestamp(source.time), at))
+        target.record_start(scope.vhost, source, at, filter(scope.has, plan.replay.backup.manifest.counts))
     progress = _progress(say, "definitions restored", sum(map(len, plan.create.values())))
-    result = Result(restore_definitions(target.broker, plan.create, progress))
+    result = Result(restore_definitions(target.broker, plan.create, progress), list(plan.warnings))
     if (replay := plan.replay) and replay.jobs:
         progress = _progress(say, "messages restored", sum(left for _, left in replay.jobs))
         jobs, pace = [job for job, _ in replay.jobs], mibps if replay.running and mibps else None
@@ -54,7 +53,9 @@ def apply(plan: Plan, target: Target, request: Request, mibps: float, say: Say) 
         if held := [job for job in jobs if job.only and _lacks_route(plan, job, result.refused)]:
             result.refused += [f"messages: {_label(job)} (a binding or exchange is missing)" for job in held]
         jobs = [job for job in jobs if job not in held]
-        for outcome in restore_messages(target.broker, jobs, progress, running=replay.running, mibps=pace):
+        for outcome in restore_messages(
+            target.broker, jobs, progress, running=replay.running, mibps=pace, sending=target.record_sending
+        ):
             queue = _label(outcome.job)
             if outcome.left:
                 result.refused.append(f"messages: {queue} ({outcome.left:,} are left: {outcome.reason})")
@@ -62,7 +63,8 @@ def apply(plan: Plan, target: Target, request: Request, mibps: float, say: Say) 
                 result.warnings.append(f"a node failed, so up to {outcome.uncertain:,} messages are twice in {queue}")
             if outcome.waiting:
                 say(f"{outcome.waiting:,} delayed messages still wait in the cluster, and were not added: {queue}")
-    if is_recovery and not (plan.incomplete or result.refused):
+    is_recovery = not is_partial and source.cluster_id != target.cluster_id
+    if plan.ends_recovery or (is_recovery and not (plan.obstacles or result.refused)):
         target.record_restore(scope.vhost)
     return result
 

@@ -68,6 +68,7 @@ def plan_lines(plan: Plan, target: Target) -> list[str]:
         "Will not come back:",
         *(f"  {line}" for line in [*plan.incomplete, *plan.left_out, "exclusive and transient queues"]),
         *(f"warning: in the running cluster: {finding}" for finding in target.unreadable),
+        *(f"warning: {line}" for line in plan.warnings),
         *_about_types(plan),
         *(_about_messages(plan.replay) if plan.replay else []),
         *([plan.hint] if plan.hint else []),

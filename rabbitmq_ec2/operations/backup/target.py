@@ -1,8 +1,10 @@
 """The cluster that a restore adds to, and which of a backup's definitions it lacks."""
 
 import base64
-from collections.abc import Collection, Iterator
-from dataclasses import asdict, dataclass, field
+import json
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from datetime import UTC, datetime, timedelta
 from functools import cache
 
 import regex  # type: ignore[import-untyped]
@@ -24,11 +26,12 @@ from rabbitmq_ec2.cluster.backup.definitions import (
 from rabbitmq_ec2.cluster.backup.findings import Finding, printable
 from rabbitmq_ec2.cluster.backup.state import RESTORED
 from rabbitmq_ec2.cluster.broker import Broker
+from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.node_table import record
 from rabbitmq_ec2.cluster.rotation import USERS
 from rabbitmq_ec2.operations.backup.scope import queues_of
-from rabbitmq_ec2.operations.backup.stored import Backup
+from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
 from rabbitmq_ec2.operations.backup.transfer import QueueState, describe, filled_queues, state_of
 
 _DELETING = {"expires", "message-ttl", "max-length", "max-length-bytes", "max-age"}
@@ -36,6 +39,9 @@ _DELETING = {"expires", "message-ttl", "max-length", "max-length-bytes", "max-ag
 
 UNFINISHED = "global-parameters/internal_unfinished_restores"
 """The management API path that stores a list of Recovery under `recoveries`. It is not exported."""
+
+NEW_CLUSTER = timedelta(days=7)
+"""For this long, or until it has been restored, a cluster prefers its predecessor's backups and accepts messages."""
 
 MATCH_SECONDS = 1.0
 """The time limit for matching one name. A pattern that needs more is backtracking exponentially."""
@@ -59,7 +65,7 @@ class Difference:
 
 @dataclass(frozen=True)
 class Recovery:
-    """A restore from another cluster, of one virtual host or of all."""
+    """A restore into a new cluster from another one, of one virtual host or of all."""
 
     vhost: str | None
     cluster_id: str
@@ -67,6 +73,15 @@ class Recovery:
     """The time of the backup that is being restored."""
     at: str
     """The operator's `--at`, or empty."""
+    since: str = ""
+    """When it began. Release 0.5 wrote neither this nor `untouched`."""
+    untouched: Sequence[str] = ()
+    """The queues, each in JSON, that have been sent nothing. Any other records its own progress until it is deleted."""
+
+    @property
+    def has_lapsed(self) -> bool:
+        """Whether it began too long ago to resume unasked."""
+        return datetime.now(UTC) - parse_stamp(self.since or self.time) >= NEW_CLUSTER
 
 
 class Target:
@@ -78,7 +93,7 @@ class Target:
             broker.get(RESTORED, dict)["value"] if broker.has(RESTORED) else {"all": False, "vhosts": []}
         )
         begun = broker.get(UNFINISHED, dict)["value"]["recoveries"] if broker.has(UNFINISHED) else []
-        self._unfinished = [record(Recovery, one) for one in begun]
+        self._unfinished = [record(Recovery, one) for one in begun if not self._has_ended(one["vhost"])]
         self.cluster_id = cluster_id(broker)
         self.unreadable: list[Finding] = []
         """Live objects that the broker cannot list."""
@@ -103,19 +118,39 @@ class Target:
             return str(error)
 
     def was_restored(self, vhost: str | None) -> bool:
-        """Whether this cluster was restored from another one.
+        """Whether this cluster was restored from another one. A recovery that has lapsed counts.
 
         The record outlives the virtual host. None asks about the whole cluster.
         """
+        has_lapsed = any(one.has_lapsed for one in self._unfinished if one.vhost in (None, vhost))
+        return has_lapsed or self._has_ended(vhost)
+
+    def _has_ended(self, vhost: str | None) -> bool:
         return bool(self._restored["all"] or vhost in self._restored["vhosts"])
 
     def unfinished(self, vhost: str | None) -> list[Recovery]:
         """The recoveries that concern this virtual host, or any, and have begun but never completed. Oldest first."""
         return [one for one in self._unfinished if vhost is None or one.vhost in (None, vhost)]
 
-    def record_start(self, recovery: Recovery) -> None:
+    def is_untouched(self, queue: Queue) -> bool:
+        """Whether it is certain that no unfinished recovery has sent messages to a queue of this name."""
+        return all(json.dumps(queue) in one.untouched for one in self.unfinished(queue[0]))
+
+    def record_start(self, vhost: str | None, source: Backup, at: str, queues: Iterable[Queue]) -> None:
         """Until `record_restore`, the cluster's own backups cannot make a repetition look complete."""
-        self._set_unfinished([*(one for one in self._unfinished if one.vhost != recovery.vhost), recovery])
+        began = (one.since or one.time for one in self._unfinished if one.vhost == vhost)
+        since = next(began, timestamp(datetime.now(UTC)))
+        untouched = [json.dumps(queue) for queue in queues if self.is_untouched(queue)]
+        recovery = Recovery(vhost, source.cluster_id, timestamp(source.time), at, since, untouched)
+        self._set_unfinished([*(one for one in self._unfinished if one.vhost != vhost), recovery])
+
+    def record_sending(self, queues: Iterable[Queue]) -> None:
+        """Call it before these queues get a message, so that none that is deleted later gets the same ones again."""
+        sent = set(map(json.dumps, queues))
+        if any(sent.intersection(one.untouched) for one in self._unfinished):
+            self._set_unfinished(
+                [replace(one, untouched=sorted(set(one.untouched) - sent)) for one in self._unfinished]
+            )
 
     def _set_unfinished(self, recoveries: list[Recovery]) -> None:
         self.broker.change("PUT", UNFINISHED, {"value": {"recoveries": list(map(asdict, recoveries))}})
@@ -124,7 +159,8 @@ class Target:
     def record_restore(self, vhost: str | None) -> None:
         """From now on the cluster's own backups count, and old messages are not delivered again."""
         change = {"all": True} if vhost is None else {"vhosts": sorted({vhost, *self._restored["vhosts"]})}
-        self.broker.change("PUT", RESTORED, {"value": self._restored | change})
+        self._restored |= change
+        self.broker.change("PUT", RESTORED, {"value": self._restored})
         self._set_unfinished([one for one in self._unfinished if vhost not in (None, one.vhost)])
 
     def compare(self, backup: Backup, saved: Definitions) -> Difference:

@@ -150,10 +150,12 @@ def restore_messages(
     *,
     running: bool = False,
     mibps: float | None = None,
+    sending: Callable[[list[Queue]], None] = lambda _: None,
 ) -> list[Outcome]:
     """Carry out or resume jobs of one backup. A queue that refuses stops no other.
 
     With `running`, a queue is filled only up to its limits, and may have been restored from another backup before.
+    `sending` gets the queues that have accepted their jobs, before any of them gets a message.
     """
     is_current = broker.has(RESTORE_API)
     if not is_current and (running or any(job.only is not None for job in jobs)):
@@ -181,6 +183,7 @@ def restore_messages(
 
     for job in jobs:  # claimed first, so that a concurrent restore from another backup is refused
         append(job, 0, b"")
+    sending([job.queue for job in jobs if job not in refused])
     before = {job: tally(job, Counter()) for job in jobs}
     takers: dict[Queue, list[Job]] = defaultdict(list)
     for job in jobs:

@@ -90,7 +90,8 @@ def restore(cluster, broker, monkeypatch):
     monkeypatch.setattr(commands, "find_environment", str)
     monkeypatch.setattr(commands, "Deployment", lambda _: deployment)
     monkeypatch.setattr(commands, "broker_of", lambda _: broker)
-    monkeypatch.setattr(plan, "datetime", SimpleNamespace(now=lambda _: cluster.clock.now()))
+    for module in (plan, target):
+        monkeypatch.setattr(module, "datetime", SimpleNamespace(now=lambda _: cluster.clock.now()))
     cluster.deployment = deployment
     app = typer.Typer()
     app.command()(commands.restore)
@@ -367,7 +368,7 @@ def test_a_new_cluster_is_not_capped_and_one_queue_does_not_make_it_restored(clu
     assert Target(broker).was_restored(None)
 
 
-@pytest.mark.parametrize("days", [0, 8])
+@pytest.mark.parametrize("days", [0, 6])
 @pytest.mark.parametrize("arguments", ["", SHOP, "AT"])
 @pytest.mark.parametrize("cause", ["refusal", "outage"])
 def test_an_unfinished_recovery_resumes_when_repeated(cluster, restore, broker, at, cause, arguments, days):
@@ -384,7 +385,8 @@ def test_an_unfinished_recovery_resumes_when_repeated(cluster, restore, broker, 
     assert restore(*command).code == 4
     cluster.back_up()
     cluster.clock.sleep(days * 86400)
-    assert restore(*command).code == 4
+    done = restore(*command)
+    assert (done.code, "this resumes the unfinished restore" in done.said) == (4, True)
     broker.full, broker.change = set(), change
     assert (restore(*command).code, broker.depths()[ORDERS], broker.depths()[INVOICES]) == (0, 2, 2)
     assert restore(SHOP).definitions_from["cluster_id"] == "new"
@@ -407,11 +409,11 @@ def test_a_recovery_from_a_partial_backup_names_the_last_complete_one(cluster, r
     for _ in range(3):
         back_up(cluster, INVOICES, findings=[{"kind": "messages", "vhost": "shop", "name": "orders"}])
     cluster.start("new", vhosts=cluster.definitions["vhosts"])
-    for _ in range(2):
-        done = restore("--yes")
-        assert (done.code, broker.depths()) == (4, {INVOICES: 2})
-        assert done.incomplete[0].endswith(at.replace("=", " "))
-        cluster.back_up()
+    done = restore("--yes")
+    assert (done.code, broker.depths()) == (4, {INVOICES: 2})
+    assert done.incomplete[0].endswith(at.replace("=", " "))
+    assert "Repeating the command cannot add the rest" in done.said
+    cluster.back_up()
     assert (restore(*ONE_QUEUE, at, "--yes").code, broker.depths()) == (0, {INVOICES: 2, ORDERS: 2})
 
 
