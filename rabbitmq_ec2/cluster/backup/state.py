@@ -35,6 +35,10 @@ class State:
     """How many definitions and queues the last backup lacks, wholly or in part."""
     findings: Sequence[str] = ()
     """The first lines of the last backup's report, beginning with what is missing. The manifest has all of them."""
+    repeat: bool = False
+    """Whether a node was down during the last backup, and it lacks something. It is repeated once all nodes run."""
+    excused_until: str = ""
+    """Until then, what it lacks raises no alarm, because the repetition may still save it."""
 
     @property
     def problem(self) -> str:

@@ -8,6 +8,7 @@ import json
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import asdict, replace
+from datetime import timedelta
 from http.client import HTTPConnection
 from itertools import chain
 from typing import Callable
@@ -19,6 +20,7 @@ from rabbitmq_ec2.cluster.backup.definitions import cluster_id, export, has_topo
 from rabbitmq_ec2.cluster.backup.findings import Finding
 from rabbitmq_ec2.cluster.backup.state import RATE_TAG, RESTORED, State, read_state
 from rabbitmq_ec2.cluster.broker import PORT
+from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.node.backup.upload import upload
@@ -35,6 +37,9 @@ REPORTED = 20
 
 SETTLE_SECONDS, SETTLE_ATTEMPTS = 2.0, 10
 """A virtual host is deleted object by object. Its last backup should not be one of the remains."""
+
+REPEAT_WITHIN = timedelta(hours=1)
+"""Enough for a rolling update to end, and for the backup to be repeated."""
 
 
 def setting(host: Host, tag: str) -> float:
@@ -79,6 +84,7 @@ def _take(host: Host, kind: str, last: State, saved: str, progress: Callable[[in
     has_tenants = len(definitions["vhosts"]) > 1 or not all(map(is_managed, definitions["users"]))
     if not (has_topology(definitions) or findings or (kind == DEFINITIONS and has_tenants)):
         return State(started, empty=True)
+    lacks_node = kind == MESSAGES and not all(broker.running_nodes().values())  # one that stops later ends the copy
     folder, frames = _with_folder(_messages(host, progress)) if kind == MESSAGES else (kind, None)
     bucket = host.instance.backup_bucket
     manifest = Manifest(cluster, started, version, restored=restored, findings=findings)
@@ -90,6 +96,9 @@ def _take(host: Host, kind: str, last: State, saved: str, progress: Callable[[in
     log.info("backup of %s saved, as of %s", kind, started)
     if state.missing:
         log.warning("backup of %s is incomplete: %s", kind, state.problem)
+    if state.missing and lacks_node:
+        until = last.excused_until if last.missing else (parse_stamp(started) + REPEAT_WITHIN).isoformat()
+        return replace(state, repeat=True, excused_until=until)
     return state
 
 

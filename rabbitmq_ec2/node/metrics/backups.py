@@ -7,7 +7,7 @@ from contextlib import suppress
 from rabbitmq_ec2.cluster import metric_names as names
 from rabbitmq_ec2.cluster.aws import AwsError
 from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES
-from rabbitmq_ec2.cluster.backup.state import INTERVAL_TAG, read_state
+from rabbitmq_ec2.cluster.backup.state import INTERVAL_TAG, State, read_state
 from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.node.backup.take import setting
@@ -33,6 +33,11 @@ def backup_overdue(host: Host, since: str) -> dict[str, float]:
             (host.clock.now() - parse_stamp(state.good_at or since)).total_seconds() - 60 * allowed[kind]
             for kind, state in states.items()
         ]
-        missing = max(state.missing for state in states.values())
+        missing = max(_missing(host, state) for state in states.values())
         return {names.BACKUP_OVERDUE: max(0.0, *beyond), names.BACKUP_INCOMPLETE: missing}
     return {}
+
+
+def _missing(host: Host, state: State) -> float:
+    is_excused = state.excused_until and host.clock.now() < parse_stamp(state.excused_until)
+    return 0 if is_excused else state.missing

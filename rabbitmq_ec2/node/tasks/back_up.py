@@ -7,7 +7,7 @@ from typing import Any
 
 from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES
 from rabbitmq_ec2.cluster.backup.state import INTERVAL_TAG, REQUEST, read_state
-from rabbitmq_ec2.cluster.clock import parse_stamp
+from rabbitmq_ec2.cluster.clock import Steady, parse_stamp
 from rabbitmq_ec2.cluster.health import has_majority
 from rabbitmq_ec2.cluster.node_table import Item, record
 from rabbitmq_ec2.cluster.report import Health
@@ -19,6 +19,9 @@ SCHEDULE_SECONDS = 60.0
 
 RETRY_SECONDS = 300.0
 """The pause after a failure, so that a backup that keeps failing near its end does not run continuously."""
+
+CATCH_UP_SECONDS = 300.0
+"""How long all nodes must run before a backup is repeated. A replica that is still behind cannot be read."""
 
 
 def _is_responsible(host: Host) -> bool:
@@ -52,6 +55,7 @@ class BackUpMessages:
 
     def __init__(self, host: Host) -> None:
         self._host, self._next_check = host, host.clock.monotonic() + SCHEDULE_SECONDS
+        self._can_repeat = Steady(host.clock, CATCH_UP_SECONDS)
 
     def __call__(self) -> None:
         host = self._host
@@ -70,6 +74,8 @@ class BackUpMessages:
         if not (interval := 60 * setting(host, INTERVAL_TAG)):
             return False
         last = read_state(host.table, MESSAGES)
+        if self._can_repeat.note(last.repeat and all(host.broker().running_nodes().values())):
+            return True
         if last.empty:
             interval = RETRY_SECONDS  # a new cluster's first queue should not wait for a whole interval
         return not last.good_at or (host.clock.now() - parse_stamp(last.good_at)).total_seconds() >= interval

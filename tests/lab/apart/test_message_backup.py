@@ -25,7 +25,7 @@ from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions, re
 from rabbitmq_ec2.operations.clients.broker import broker_at
 from tests.lab.apart.brokers import API, broker_image, plain_brokers
 from tests.unit.node.fakes import DynamoDB, ManualClock
-from tests.unit.operations.backup.archives import RELEASE_0_3, RELEASE_0_4, stored
+from tests.unit.operations.backup.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, stored
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -590,7 +590,7 @@ def test_a_restored_delayed_message_never_returns_to_its_former_virtual_host(tea
 # ---- Earlier releases ----
 
 
-@pytest.mark.parametrize("file", [RELEASE_0_3, RELEASE_0_4], ids=["0.3", "0.4"])
+@pytest.mark.parametrize("file", [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5], ids=["0.3", "0.4", "0.5"])
 def test_a_released_backup_restores_whole_on_a_node_that_has_seen_no_message(team, file):
     team.brokers.kill(1)
     team.brokers.start(1)

@@ -13,6 +13,10 @@ RELEASE_0_3 = Path(__file__).with_name("763b4b4.zip")
 RELEASE_0_4 = Path(__file__).with_name("b0769b4.zip")
 """Likewise, of the same queues. Its binding and its messages have values of many AMQP types."""
 
+RELEASE_0_5 = Path(__file__).with_name("9ba9afa.zip")
+"""Written by that commit's node code, from the messages of RELEASE_0_4 and a finding. It adds the stream `raw`, whose
+two entries were encoded by hand as that commit's message_backup_stream.erl saves them. Never regenerate it."""
+
 
 def stored(content, time=datetime(2026, 1, 1, tzinfo=UTC), downloads=None):
     """`downloads` collects the size of each request."""

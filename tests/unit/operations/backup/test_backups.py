@@ -14,7 +14,7 @@ import pytest
 from rabbitmq_ec2.cluster.backup import archive
 from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES
 from rabbitmq_ec2.cluster.backup.definitions import IDENTITY
-from rabbitmq_ec2.cluster.backup.state import INTERVAL_TAG, RATE_TAG
+from rabbitmq_ec2.cluster.backup.state import INTERVAL_TAG, RATE_TAG, read_state
 from rabbitmq_ec2.cluster.node_table import Table
 from rabbitmq_ec2.node.backup import take
 from rabbitmq_ec2.node.metrics.backups import backup_overdue
@@ -22,7 +22,7 @@ from rabbitmq_ec2.node.tasks.back_up import BackUpMessages
 from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.errors import OperationError
 from tests.unit.node.fakes import DynamoDB, ManualClock
-from tests.unit.operations.backup.archives import RELEASE_0_3, RELEASE_0_4, stored
+from tests.unit.operations.backup.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, stored
 
 FORMAT_1 = Path(__file__).with_name("format-1.zip")
 
@@ -209,6 +209,52 @@ def test_a_backup_that_lacks_a_queue_is_saved_and_raises_the_metric(cluster):
     assert incomplete() == 1
 
 
+def live_through(cluster, down, *, crashed=(), minutes=200):
+    """The minutes of the message backups, and those in which the metric is raised. A classic queue is on node a."""
+    lost = frame(b"F", json.dumps({"kind": "messages", "vhost": "shop", "name": "classic"}).encode())
+    complete, since = cluster.response, cluster.back_up(MESSAGES).good_at
+    task, taken, raised = BackUpMessages(cluster.host), [], []
+    for minute in range(1, minutes):
+        cluster.running["a"] = minute not in down
+        cluster.response = lost * (minute in down or minute in crashed) + complete
+        before = read_state(cluster.host.table, MESSAGES)
+        cluster.clock.sleep(60)
+        task()
+        taken += [minute] * (read_state(cluster.host.table, MESSAGES) != before)
+        raised += [minute] * bool(backup_overdue(cluster.host, since)["BackupIncomplete"])
+    return taken, raised
+
+
+@pytest.mark.parametrize("interval", [5, 60])
+@pytest.mark.parametrize("back", [63, 74])
+def test_a_backup_during_a_timely_replacement_is_repeated_and_raises_no_alarm(cluster, interval, back):
+    tags = [{"Key": key, "Value": str(interval)} for key in (INTERVAL_TAG, RATE_TAG)]
+    cluster.s3.put_bucket_tagging(Bucket="backups", Tagging={"TagSet": tags})
+    taken, raised = live_through(cluster, range(59, back), minutes=back + 6)
+    assert (raised, cluster.backups()[0].is_partial) == ([], False)
+    assert interval == 5 or taken == [60, back + 5]
+
+
+def test_a_node_that_stays_down_raises_the_alarm_after_an_hour_and_causes_no_extra_backup(cluster):
+    taken, raised = live_through(cluster, range(59, 200))
+    assert (taken, raised) == ([60, 120, 180], list(range(120, 200)))
+
+
+def test_a_queue_that_does_not_return_with_its_node_raises_the_alarm_after_one_repetition(cluster):
+    taken, raised = live_through(cluster, range(59, 63), crashed=range(59, 200), minutes=100)
+    assert (taken, raised) == ([60, 68], list(range(68, 100)))
+
+
+def test_a_replacement_does_not_clear_the_alarm_about_a_crashed_queue(cluster):
+    taken, raised = live_through(cluster, range(119, 123), crashed=range(200), minutes=140)
+    assert (taken, raised) == ([60, 120, 128], list(range(60, 140)))
+
+
+def test_a_backup_that_lacks_nothing_is_not_repeated(cluster):
+    cluster.running["a"] = False
+    assert not cluster.back_up(MESSAGES).repeat
+
+
 def test_a_backup_records_when_its_copy_ended(cluster, monkeypatch):
     def slowly(*_):
         yield from archive.read_frames(io.BytesIO(TWO_MESSAGES))
@@ -250,6 +296,17 @@ def test_one_queue_is_read_from_a_backup_of_a_release(file, version):
     backup.verify()
     assert (backup.manifest.format, backup.manifest.findings, len(backup.manifest.counts)) == (version, [], 5)
     assert sum(count for _, count, _ in backup.batches([("shop", "amq.delayed.later")])) == 2
+
+
+def test_a_backup_of_release_0_5_keeps_its_stream_entries_marks_and_findings():
+    backup = stored(RELEASE_0_5.read_bytes())
+    backup.verify()
+    assert backup.manifest.counts == stored(RELEASE_0_4.read_bytes()).manifest.counts | {("shop", "raw"): 2}
+    [(_, count, data)] = backup.batches([("shop", "raw")])
+    assert (count, data.count(b"stream_entry"), len(backup.marks(("shop", "amq.delayed.later")))) == (2, 2, 1)
+    assert list(map(str, backup.manifest.findings)) == [
+        "not saved: messages of queue work in virtual host shop (the queue has crashed or has no leader)"
+    ]
 
 
 def test_format_1_opens_and_a_later_format_is_refused():
