@@ -104,7 +104,7 @@ class Backlog:
             sizes.append(self._segment_megabytes())
 
         result = self._run(load, add_long_delays)
-        self._row("shuffled at half of the rate in order: p99", f"{result.late_ms(0.99):.0f} ms", "1,000 ms")
+        self._row("shuffled, at half of the highest delivery rate: p99", f"{result.late_ms(0.99):.0f} ms", "1,000 ms")
         time.sleep(CALM_SECONDS)
         self._row("MB of segments, before and after delivery", f"{sizes[0]:.0f}, {self._segment_megabytes():.0f}", "")
 
