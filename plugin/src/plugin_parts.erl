@@ -24,7 +24,8 @@ init(all) ->
            || Part <- ?PARTS, is_on(Part), processes(Part) =/= []]}};
 init(Part) ->
     {ok, {#{intensity => ?CRASHES, period => 60},
-          [#{id => Module, start => {Module, start_link, Args}, shutdown => 10000} || {Module, Args} <- processes(Part)]}}.
+          [#{id => Module, start => {Module, start_link, Args}, shutdown => 10000}
+           || {Module, Args} <- processes(Part), not plugin_optional:is_left_out(Module)]}}.
 
 processes(delayed_exchange) -> [{delayed_exchange_manager, []}, {plugin_sweeper, [bindings]}];
 processes(compatibility) -> [{plugin_sweeper, [policies]}];
@@ -37,7 +38,7 @@ name(Part) -> list_to_atom("plugin_part_" ++ atom_to_list(Part)).
 
 is_on(Part) -> not lists:member(Part, application:get_env(?APPLICATION, off, [])).
 
-runs(Module) -> is_on(part_of(atom_to_list(Module))) andalso is_on(Module).
+runs(Module) -> is_on(part_of(atom_to_list(Module))) andalso is_on(Module) andalso not plugin_optional:is_left_out(Module).
 
 part_of("quorum_compat_queue") -> delayed_exchange; % all parts use it
 part_of("quorum_compat" ++ _) -> compatibility;
@@ -71,7 +72,7 @@ problem(Seconds) ->
 status() ->
     case rabbit:is_booted() of
         true -> #{node => node(), parts => #{Part => state(Part) || Part <- ?PARTS}, problem => problem(?SHOWN),
-                  near_delivery_limit => safeguard_redeliveries:recent()};
+                  near_delivery_limit => safeguard_redeliveries:recent(), left_out => plugin_optional:left_out()};
         false -> null
     end.
 

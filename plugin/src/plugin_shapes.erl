@@ -22,10 +22,9 @@ of_server() ->
                 {compatibility, "prefetch", ?OLDEST, fun prefetch/1},
                 {compatibility, "leases", ?OLDEST, fun leases/1},
                 {compatibility, "length limits", ?OLDEST, fun limits/1},
-                {safeguards, "timers", ?HOLDING, fun timers/1},
                 {backup, "live entries", ?HOLDING, fun live_entries/1}],
     failing([{delayed_exchange, "messages", fun messages/0}, {delayed_exchange, "routing table", fun routing_table/0},
-             {safeguards, "conversions", fun conversions/0}, {backup, "messages in a backup", fun archived_messages/0}]
+             {backup, "messages in a backup", fun archived_messages/0}]
             ++ [{Part, io_lib:format("~ts in state version ~b", [Name, Version]), fun() -> Check(new(Version)) end}
                 || {Part, Name, First, Check} <- OfQueues, Version <- lists:seq(First, rabbit_fifo:version())]).
 
@@ -44,11 +43,6 @@ messages() ->
     {false, false} = {delayed_exchange_broker:is_stray(Waiting), delayed_exchange_broker:expires(Waiting)},
     Released = delayed_exchange_broker:released(Waiting),
     {{_, -60000}, 7} = {mc:x_header(<<"x-delay">>, Released), mc:ttl(Released)}.
-
-conversions() ->
-    Properties = #'P_basic'{headers = [{<<"x-price">>, decimal, {2, 1250}}], type = <<"amqp-1.0">>},
-    Stored = iolist_to_binary(mc:protocol_state(mc:convert(mc_amqp, message(Properties)))),
-    {utf8, <<"12.50">>} = mc:x_header(<<"x-price">>, mc:convert(mc_amqpl, mc_amqp:init_from_stream(Stored, #{}))).
 
 %% Its rows are a record, which the compiler checks. Only `verify` can see whether it still lists delayed exchanges.
 routing_table() ->
@@ -90,21 +84,14 @@ limits(Empty) ->
     [false, true] = [quorum_compat_tx:is_full(ask(overview, Queue))
                      || Queue <- [Empty, with_message(with_message(with_message(Empty)))]].
 
-timers(Empty) ->
-    {Version, Last, State} = with_consumer(applied(rabbit_fifo:make_update_config(#{consumer_disconnected_timeout => 1 bsl 63}), Empty)),
-    {_, _, Effects} = ra_machine:apply(rabbit_fifo:which_module(Version), meta(Version, Last), {down, self(), noconnection}, State),
-    [Duration] = [After || {timer, _, After} <- Effects],
-    erlang:cancel_timer(erlang:start_timer(Duration, self(), check)).
-
 live_entries(Empty) ->
     {ra_seq, [1]} = ask(live_indexes, with_message(Empty)),
     Msg = message(),
     [Msg, Msg] = [rabbit_fifo:get_msg_from_cmd(Command)
                   || Command <- [quorum_compat_queue:make({enqueue, Msg}), rabbit_fifo:make_enqueue(self(), 1, Msg)]].
 
-message() -> message(#'P_basic'{headers = [{<<"x-delay">>, long, 60000}], expiration = <<"7">>}).
-
-message(Properties) ->
+message() ->
+    Properties = #'P_basic'{headers = [{<<"x-delay">>, long, 60000}], expiration = <<"7">>},
     Content = rabbit_basic:build_content(Properties, <<"body">>),
     {ok, Msg} = mc_amqpl:message(rabbit_misc:r(<<"/">>, exchange, <<"x">>), <<"key">>, Content),
     mc:prepare(store, Msg).
@@ -156,10 +143,5 @@ of_replica(Q) ->
           true = delayed_exchange_broker:leads(amqqueue:get_name(Q)) =:= (Leader =:= node()),
           #{state := _, last_index := _, commit_index := _, snapshot_index := _, last_applied := _} =
               ra:key_metrics({Ra, node()})
-      end},
-     {failover, "failure detector",
-      fun() ->
-          [true = is_number(P) || _ := P <- aten_sink:get_failure_probabilities()],
-          {Ra, {Ra, _}, _} = lists:keyfind(Ra, 1, ra_leaderboard:overview()),
-          #{membership := voter} = ra:key_metrics({Ra, node()})
-      end}].
+      end}]
+    ++ [{failover, "failure detector", fun() -> quorum_failover:check_shapes(Ra) end} || plugin_parts:runs(quorum_failover)].

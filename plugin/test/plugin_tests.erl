@@ -8,7 +8,7 @@
 %% ---- Erlang ----
 
 this_erlang_has_the_functions_that_the_plugin_calls_test() ->
-    ?assertEqual([], [Call || {Module, _, _} = Call <- plugin_check:missing(), code:which(Module) =/= non_existing]).
+    ?assertEqual([], [Call || {_, {Module, _, _} = Call} <- plugin_check:missing(), code:which(Module) =/= non_existing]).
 
 %% ---- Authorization ----
 
@@ -98,8 +98,8 @@ power(Exponent) -> lists:foldl(fun(_, Product) -> 10 * Product end, 1, lists:seq
 
 every_timer_that_a_queue_asks_for_can_be_started_test() ->
     Ordinary = [{timer, a, 5}, {timer, b, infinity}, {timer, c, 7, {abs, true}}, {monitor, node, node()}],
-    ?assertEqual(Ordinary, safeguard_values:timers(Ordinary)),
-    [{timer, a, Duration}, {timer, b, Time, _}] = safeguard_values:timers([{timer, a, 1 bsl 63}, {timer, b, 1 bsl 63, {abs, true}}]),
+    ?assertEqual(Ordinary, safeguard_timers:timers(Ordinary)),
+    [{timer, a, Duration}, {timer, b, Time, _}] = safeguard_timers:timers([{timer, a, 1 bsl 63}, {timer, b, 1 bsl 63, {abs, true}}]),
     [?assert(erlang:cancel_timer(erlang:start_timer(After, self(), never)) > 99 * 365 * ?DAY)
      || After <- [Duration, Time - delayed_exchange_time:now()]].
 
@@ -109,7 +109,7 @@ a_queues_setting_is_one_that_it_can_handle_test_() ->
      || {Name, Given, Used} <- [{"message-ttl", 1 bsl 100, Never}, {"expires", 1 bsl 63, Never},
                                 {"consumer-timeout", Never + 1, Never}, {"delayed-retry-max", 1 bsl 63, Never},
                                 {"message-ttl", 0, 0}, {"expires", undefined, undefined}, {"max-length", 1 bsl 63, 1 bsl 63},
-                                {"stream-max-segment-size-bytes", 1, 1000}, {"stream-max-segment-size-bytes", 1001, 1001}]].
+                                {"stream-max-segment-size-bytes", 1, 4096}, {"stream-max-segment-size-bytes", 4097, 4097}]].
 
 a_delivery_time_of_never_is_bounded_and_a_near_one_is_kept_test() ->
     Now = delayed_exchange_time:now(),
@@ -125,6 +125,40 @@ pauses_double_for_each_queue_and_begin_anew_after_a_quiet_minute_test() ->
     Crashes = [{a, 0} || _ <- lists:seq(1, 8)] ++ [{b, 1}, {a, 60001}],
     {Pauses, History} = lists:mapfoldl(fun({Key, At}, H) -> plugin_backoff:next(Key, H, At) end, plugin_backoff:new(), Crashes),
     ?assertEqual({[250, 500, 1000, 2000, 4000, 8000, 16000, 16000, 250, 250], [a]}, {Pauses, maps:keys(History)}).
+
+a_guard_passes_on_results_that_it_does_not_know_test_() ->
+    Guards = [{safeguard_declarations, check_vhost_queue_limit, [q]}, {safeguard_declarations, would_exceed_queue_limit, [1, v]},
+              {safeguard_messages, convert, [mc_new, other, #{}]}, {safeguard_messages, from_091, [decimal, other]},
+              {safeguard_messages, infer_type, [1.5]}, {safeguard_messages, infer_type, [null]},
+              {safeguard_messages, urn_string_to_uuid, [<<>>]}, {safeguard_messages, encode_described, [a, b, c]},
+              {safeguard_messages, decode_map, [[{a, {described, b, c}}]]}, {safeguard_messages, decode_map, [other]},
+              {safeguard_messages, basic_get, [a, b, c, d, e]}, {safeguard_messages, build_simple_method_frame, [1, other]},
+              {safeguard_priorities, deliver, [other, msg, #{}, state]}, {safeguard_priorities, deliver, [[other], msg, #{}, state]},
+              {safeguard_redeliveries, handle_event, [q, event, state]}, {safeguard_supervisors, child_spec, [v]},
+              {safeguard_replicas, maybe_add_member, [other, a, b, c]},
+              {safeguard_stomp, handle_info, [{shutdown, other}, state]}, {safeguard_timers, apply, [a, b, c, d]},
+              {safeguard_values, consume, [q, #{args => #{}}, state]},
+              {safeguard_values, settle, [q, {modify, a, b, other}, tag, [], state]}, {quorum_votes, handle_batch, [other, state]}],
+    [{atom_to_list(Function), ?_assertEqual(Unknown, apply(Module, Function, [original(length(Args), fun() -> Unknown end) | Args]))}
+     || {Module, Function, Args} <- Guards, Unknown <- [{new, shape}, {ok, state, other}]].
+
+a_guard_passes_on_errors_that_it_does_not_know_test_() ->
+    Guards = [{safeguard_messages, convert, [mc_amqp, {mc, mc_new, data, #{}}, #{}]}, {safeguard_messages, infer_type, [1.5]},
+              {safeguard_supervisors, publish, [a, b, c, d, e]}, {safeguard_supervisors, delete_child_for_vhost, [v]}],
+    [{atom_to_list(Function), ?_assertThrow(new, apply(Module, Function, [original(length(Args), fun() -> throw(new) end) | Args]))}
+     || {Module, Function, Args} <- Guards].
+
+original(Arity, Do) ->
+    element(Arity, {fun(_) -> Do() end, fun(_, _) -> Do() end, fun(_, _, _) -> Do() end, fun(_, _, _, _) -> Do() end,
+                    fun(_, _, _, _, _) -> Do() end}).
+
+reconciliation_gets_one_trigger_for_each_run_and_every_other_message_test() ->
+    Trigger = {membership_reconciliation_trigger, policy_set},
+    Handle = fun(Message, Seen) -> {noreply, Seen ++ [Message]} end,
+    Step = fun({Function, Message}, Seen) -> element(2, safeguard_replicas:Function(Handle, Message, Seen)) end,
+    ?assertEqual([Trigger, new, new, run, Trigger],
+                 lists:foldl(Step, [], [{handle_cast, Trigger}, {handle_cast, new}, {handle_cast, Trigger}, {handle_cast, new},
+                                        {handle_info, run}, {handle_cast, Trigger}])).
 
 %% ---- Queue state ----
 

@@ -30,7 +30,7 @@
 %% messaging/pika_publisher.py recognizes this text. The name comes last, because AMQP cuts a reply at 255 bytes.
 -define(REFUSAL, "this team is over its budget of ~b bytes in all queues; consume or purge messages in virtual host '~ts'").
 
-register() -> rabbit_msg_interceptor:add([{?MODULE, #{}}]).
+register() -> rabbit_msg_interceptor:add([{?MODULE, #{}} || plugin_parts:runs(?MODULE)]).
 unregister() -> rabbit_msg_interceptor:remove([{?MODULE, #{}}]).
 
 %% ---- In a client's channel or session ----

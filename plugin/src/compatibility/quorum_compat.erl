@@ -5,7 +5,7 @@
 -behaviour(rabbit_msg_interceptor).
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
--export([register/0, unregister/0, description/0, applies_to/0, init/1, intercept/3, intercept/4, declare/2]).
+-export([register/0, unregister/0, description/0, applies_to/0, init/1, intercept/3, intercept/4, declare/2, hints/0]).
 
 -rabbit_boot_step({?MODULE, [{description, "classic queue semantics for quorum queues"},
                              {mfa, {?MODULE, register, []}},
@@ -56,6 +56,7 @@ follow_refresh(Expiry) ->
 intercept(Method, Content, {VHost, User}) -> {method(Method, VHost, User), Content}.
 
 intercept(Msg, #{protocol := amqp091, vhost := VHost}, incoming, _) -> quorum_compat_tx:published(Msg, VHost), Msg;
+intercept(Msg, _, outgoing, _) -> quorum_compat_priority:published(Msg);
 intercept(Msg, _, _, _) -> Msg.
 
 method(#'queue.declare'{queue = Name, passive = Passive} = Declare, VHost, User) ->
@@ -123,5 +124,7 @@ arguments(#resource{name = <<>>}, Args) ->
 arguments(QName, Args) ->
     quorum_compat_overflow:prepare(QName, Args),
     [Arg || {Key, _, _} = Arg <- Args, not lists:member(Key, ?HINTS)].
+
+hints() -> ?HINTS.
 
 type(Args) -> rabbit_misc:table_lookup(Args, <<"x-queue-type">>).

@@ -6,7 +6,7 @@
 %% Raft still decides the outcome, and Ra's own timers remain the fallback.
 -module(quorum_failover).
 -behaviour(gen_server).
--export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
+-export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2, check_shapes/1]).
 -calls([{aten_sink, get_failure_probabilities, 0}, {rabbit_fifo, version, 0}]).
 
 %% Milliseconds between checks, and the consecutive checks that a node must fail. Nodes send 10 heartbeats a second.
@@ -76,3 +76,9 @@ rank({_, Node} = Replica) ->
     #{state := State, membership := voter, last_index := Index} = ra:key_metrics(Replica, ?TIMEOUT),
     true = lists:member(State, [follower, await_condition]),
     {Index, -erpc:call(Node, rabbit_fifo, version, [], ?TIMEOUT), erlang:phash2(Replica), Replica}.
+
+%% For plugin_shapes: raises unless the data that this module reads is as it expects.
+check_shapes(Name) ->
+    [true = is_number(P) || _ := P <- aten_sink:get_failure_probabilities()],
+    {Name, {Name, _}, _} = lists:keyfind(Name, 1, ra_leaderboard:overview()),
+    #{membership := voter} = ra:key_metrics({Name, node()}).

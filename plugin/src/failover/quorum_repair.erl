@@ -25,12 +25,14 @@ handle_call(_, _, Failed) -> {reply, ok, Failed, ?EVERY}.
 handle_cast(_, Failed) -> {noreply, Failed, ?EVERY}.
 
 %% The state maps each incomplete queue to its failed checks. The ID distinguishes a queue that was declared again.
+%% Two queues with one internal name are left alone, because their replicas may belong to either.
 handle_info(timeout, Failed) ->
     quorum_votes:prioritize(),
     Counts = [{Key, check(Queue, Replica, maps:get(Key, Failed, 0) + 1)}
               || plugin_parts:runs(?MODULE), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
                  {Name, _} <- [amqqueue:get_pid(Queue)], Replica <- [replica(Name)],
                  Replica =:= stopped orelse Replica =:= candidate orelse is_blank(Replica),
+                 not quorum_names:is_shared(amqqueue:get_name(Queue)),
                  Key <- [{Name, id(Queue), is_blank(Replica) orelse Replica}]],
     {noreply, maps:from_list(Counts), ?EVERY};
 handle_info(_, Failed) -> {noreply, Failed, ?EVERY}.
@@ -46,12 +48,13 @@ check(Queue, _, Count) ->
     try repair(Queue) catch _:_ -> ok end,  % such as an unreachable peer: the next check retries
     Count.
 
-%% Maintenance mode and a stopping virtual host stop replicas on purpose.
+%% Maintenance mode and a stopping virtual host stop replicas on purpose. One with another ID is an earlier queue's.
 restart(Queue) ->
+    {Name, _} = amqqueue:get_pid(Queue),
     maybe
+        true ?= lists:member(id(Queue), [undefined, ra_directory:uid_of(quorum_queues, Name)]),
         true ?= rabbit:is_serving() andalso rabbit_vhost_sup_sup:is_vhost_alive(amqqueue:get_vhost(Queue)),
         logger:warning("Restarting the stopped replica of ~ts", [rabbit_misc:rs(amqqueue:get_name(Queue))]),
-        {Name, _} = amqqueue:get_pid(Queue),
         rabbit_quorum_queue:restart_server({Name, node()})
     end.
 

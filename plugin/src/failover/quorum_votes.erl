@@ -6,7 +6,7 @@
 -module(quorum_votes).
 -export([prioritize/0, handle_batch/3, terminate/3]).
 
--guards([{ra_log_meta, handle_batch, 2}, {ra_log_meta, terminate, 2}]).
+-guards([{ra_log_meta, [handle_batch/2, terminate/2], "On a node with saturated CPUs, elections can repeat for minutes."}]).
 
 %% Milliseconds for a call, and for which an applied index is held back.
 -define(TIMEOUT, 5000).
@@ -14,9 +14,9 @@
 %% Deletes a record that does not exist, which is harmless even if the guards are unloaded before it arrives.
 -define(RELEASE, {delete, <<"quorum_votes">>}).
 
-%% Only the applied index waits, never a term or a vote. Ra neither awaits nor syncs that index: after a crash, a replica
-%% applies the later entries of its log again. The metadata store has a file of its own, and is left alone.
-handle_batch(Handle, Commands, State) ->
+%% Only the applied index waits, never a term or a vote. Ra neither awaits nor syncs that index: after the broker crashes,
+%% a replica applies the later entries of its log again. The metadata store has a file of its own, and is left alone.
+handle_batch(Handle, Commands, State) when is_list(Commands) ->
     Before = held(),
     {Now, Held} = case whereis(ra_log_meta) =:= self() andalso plugin_parts:runs(?MODULE) of
                       true -> hold(Commands, Before, []);
@@ -24,7 +24,21 @@ handle_batch(Handle, Commands, State) ->
                   end,
     put(?MODULE, Held),
     Held =:= #{} orelse release_later(),
-    Handle(Now, State).
+    Result = Handle(Now, State),
+    [remember(Id, Index) || {cast, {store, Id, last_applied, Index}} = Command <- Commands, Command =:= maps:get(Id, Held, none)],
+    Result;
+handle_batch(Handle, Other, State) -> Handle(Other, State).
+
+%% Only the write to the file waits. A replica that restarts reads its index from this table, and would repeat the effects
+%% of later entries, such as dead letters. A row of another layout is put back.
+remember(Id, Index) ->
+    try
+        [{_, _, _, _} = Row] = ets:lookup(ra_log_meta, Id),
+        ets:insert(ra_log_meta, setelement(4, Row, Index)),
+        Read = try ra_log_meta:fetch(ra_log_meta, Id, last_applied) catch error:_ -> unknown end,
+        Read =:= Index orelse ets:insert(ra_log_meta, Row)
+    catch error:_ -> false
+    end.
 
 terminate(Terminate, Reason, State) ->
     catch ra_log_meta:handle_batch([{cast, ?RELEASE}], State),

@@ -1,10 +1,13 @@
 %% Puts guards around functions of RabbitMQ for which it has no plugin hook. plugin/README.md lists the defects.
 %%
-%% A module lists the functions that it guards in a `guards` attribute, and exports each with one more argument: the
-%% original comes first. The node recompiles the guarded modules from their debug information when it compiles the plugin,
-%% and the broker loads them before it recovers any queue. RabbitMQ's own files stay as they are.
+%% A module lists each guard as {Module, Functions, Unprotected} in its `guards` attribute, and exports each function with
+%% one more argument: the original comes first. A guard that does not fit is left out, and the status shows its sentence
+%% on what is then unprotected. With `required` in place of the sentence, the boot fails.
+%%
+%% The node recompiles the guarded modules from their debug information when it compiles the plugin, and the broker loads
+%% them before it recovers any queue. RabbitMQ's own files stay as they are.
 -module(safeguard_code).
--export([build/0, load/0, unload/0]).
+-export([guards/0, is_optional/1, build/1, load/0, unload/0]).
 
 -rabbit_boot_step({?MODULE, [{description, "guards around functions of RabbitMQ"},
                              {mfa, {?MODULE, load, []}},
@@ -12,32 +15,48 @@
                              {requires, pre_boot},
                              {enables, kernel_ready}]}).
 
--define(GUARDS, [quorum_votes, safeguard_declarations, safeguard_messages, safeguard_priorities,
-                 safeguard_redeliveries, safeguard_replicas, safeguard_supervisors, safeguard_values]).
+-define(GUARDS, [quorum_votes, safeguard_declarations, safeguard_messages, safeguard_priorities, safeguard_redeliveries,
+                 safeguard_replicas, safeguard_stomp, safeguard_supervisors, safeguard_timers, safeguard_values]).
 
-%% Writes the guarded modules. Returns a text for each that does not fit.
-build() ->
-    ok = filelib:ensure_path(directory()),
-    Requests = [erpc:send_request(node(), fun() -> build(Module, Functions) end) || Module := Functions <- guarded()],
-    lists:append([erpc:receive_response(Request) || Request <- Requests]).
+%% The guards for the installed RabbitMQ and the enabled parts.
+guards() ->
+    [Guard || plugin_parts:runs(?MODULE), Owner <- ?GUARDS, plugin_parts:runs(Owner),
+              Owner =/= safeguard_stomp orelse safeguard_stomp:is_native(), Guard <- guards(Owner)].
 
-%% Module => {Function, Arity} => guard module.
-guarded() ->
-    Guards = ?GUARDS ++ [safeguard_stomp || safeguard_stomp:is_native()],
-    All = [{Guard, MFA} || Guard <- Guards, {guards, MFAs} <- Guard:module_info(attributes), MFA <- MFAs],
-    Grouped = maps:groups_from_list(fun({_, {M, _, _}}) -> M end, fun({Guard, {_, F, A}}) -> {{F, A}, Guard} end, All),
-    #{Module => maps:from_list(Functions) || Module := Functions <- Grouped}.
+guards(Owner) ->
+    [#{name => lists:flatten([atom_to_list(Module), ":" | lists:join(", ", [io_lib:format("~ts/~b", [F, A]) || {F, A} <- Functions])]),
+       owner => Owner, module => Module, functions => Functions, unprotected => Text}
+     || {guards, Declared} <- Owner:module_info(attributes), {Module, Functions, Text} <- Declared].
 
-build(Module, Functions) ->
+%% Whether a module of the plugin has guards, and all of them can be left out.
+is_optional(Owner) -> lists:member(Owner, ?GUARDS) andalso [] =:= [G || #{unprotected := required} = G <- guards(Owner)].
+
+%% Writes the guarded modules, without the guards of the plugin's modules in Off. Returns a text for each required guard
+%% that does not fit, and {Name, Unprotected} for each other one.
+build(Off) ->
+    ok = filelib:ensure_path(plugin_optional:directory()),
+    {Unfit, Others} = lists:partition(fun(#{owner := Owner}) -> lists:member(Owner, Off) end, guards()),
+    Requests = [erpc:send_request(node(), fun() -> build(Module, Guards) end)
+                || Module := Guards <- maps:groups_from_list(fun(#{module := Module}) -> Module end, Others)],
+    Failed = [{Guard, calls} || Guard <- Unfit] ++ lists:append([erpc:receive_response(Request) || Request <- Requests]),
+    {[io_lib:format("the guard of ~ts (safeguards): ~0P;", [Name, Why, 8]) || {#{name := Name, unprotected := required}, Why} <- Failed],
+     lists:sort([{Name, Text} || {#{name := Name, unprotected := [_ | _] = Text}, _} <- Failed])}.
+
+%% Returns the guards that do not fit, with the reason.
+build(Module, Guards) ->
     try
         {Module, Original, _} = code:get_object_code(Module),
         {ok, {_, [{abstract_code, {raw_abstract_v1, Forms}}]}} = beam_lib:chunks(Original, [abstract_code]),
-        [error({missing, Function}) || Function <- maps:keys(Functions) -- [{F, A} || {function, _, F, A, _} <- Forms]],
-        {ok, Module, Code} = compile:forms(lists:flatmap(fun(Form) -> wrap(Form, Functions) end, Forms),
-                                           [deterministic, return_errors]),
-        ok = file:write_file(file(Module, Original), Code),
-        []
-    catch error:Reason -> [io_lib:format("guards of ~ts (safeguards): ~0P;", [Module, Reason, 8])]
+        Defined = [{F, A} || {function, _, F, A, _} <- Forms],
+        {Fit, Unfit} = lists:partition(fun(#{functions := Functions}) -> Functions -- Defined =:= [] end, Guards),
+        Owners = #{Function => Owner || #{owner := Owner, functions := Functions} <- Fit, Function <- Functions},
+        [begin
+             {ok, Module, Code} = compile:forms(lists:flatmap(fun(Form) -> wrap(Form, Owners) end, Forms),
+                                                [deterministic, return_errors]),
+             ok = file:write_file(file(Module, Original), Code)
+         end || Fit =/= []],
+        [{Guard, missing} || Guard <- Unfit]
+    catch error:Reason -> [{Guard, Reason} || Guard <- Guards]
     end.
 
 %% f(A, B) becomes: f(A, B) -> Guard:f(fun unguarded_f/2, A, B).
@@ -49,8 +68,11 @@ wrap({function, At, Name, Arity, Clauses}, Functions) when is_map_key({Name, Ari
     [{function, At, Name, Arity, [{clause, At, Args, [], [Call]}]}, {function, At, Renamed, Arity, Clauses}];
 wrap(Form, _) -> [Form].
 
-load() ->
-    lists:foreach(fun load/1, [Module || plugin_parts:runs(?MODULE), Module := _ <- guarded()]).
+load() -> lists:foreach(fun load/1, guarded()).
+
+guarded() ->
+    LeftOut = [binary_to_list(Name) || #{name := Name} <- plugin_optional:left_out()],
+    lists:usort([Module || #{name := Name, module := Module} <- guards(), not lists:member(Name, LeftOut)]).
 
 %% A module is missing if its plugin is not enabled, and already guarded after `rabbitmqctl stop_app`.
 load(Module) ->
@@ -63,12 +85,10 @@ load(Module) ->
     end.
 
 unload() ->
-    _ = [code:load_file(Module) || Module := _ <- guarded(), code:is_loaded(Module) =/= false, code:soft_purge(Module)],
+    _ = [code:load_file(Module) || Module <- guarded(), code:is_loaded(Module) =/= false, code:soft_purge(Module)],
     ok.
 
 %% The name holds the original's checksum, so that a copy is never loaded into another build of RabbitMQ.
 file(Module, Original) ->
     {ok, {_, Checksum}} = beam_lib:md5(Original),
-    filename:join(directory(), lists:flatten(io_lib:format("~ts-~ts.beam", [Module, binary:encode_hex(Checksum)]))).
-
-directory() -> filename:join(filename:dirname(filename:dirname(code:which(?MODULE))), "guarded").
+    filename:join(plugin_optional:directory(), lists:flatten(io_lib:format("~ts-~ts.beam", [Module, binary:encode_hex(Checksum)]))).

@@ -2,8 +2,10 @@
 -module(safeguard_declarations).
 -export([declare/3, check_vhost_queue_limit/2, would_exceed_queue_limit/3]).
 
--guards([{rabbit_queue_type, declare, 2}, {rabbit_queue_type, check_vhost_queue_limit, 1},
-         {rabbit_vhost_limit, would_exceed_queue_limit, 2}]).
+%% Stored queues depend on the first for the check of their names, and MQTT clients for their queue's type.
+-guards([{rabbit_queue_type, [declare/2], required},
+         {rabbit_queue_type, [check_vhost_queue_limit/1], "At max_queues, MQTT subscribers and RPC clients get no exclusive queue."},
+         {rabbit_vhost_limit, [would_exceed_queue_limit/2], "Every exclusive queue counts toward max_queues."}]).
 
 %% Exclusive queues of one connection that do not count toward `max-queues`, because `max-connections` bounds them.
 %% A clean MQTT session has one for each QoS. FREE_QUEUES in rabbitmq_ec2/cluster/limits.py is the same.
@@ -37,18 +39,21 @@ typed(Q) ->
     end.
 
 check_vhost_queue_limit(Check, Q) ->
-    Owner = amqqueue:get_exclusive_owner(Q),
     case Check(Q) of
-        ok -> ok;
-        Refusal ->
+        {error, queue_limit_exceeded, _, _} = Refusal ->
+            Owner = amqqueue:get_exclusive_owner(Q),
             case is_pid(Owner) andalso maps:get(Owner, owned(amqqueue:get_vhost(Q)), 0) < ?FREE of
                 true -> ok;
                 false -> Refusal
-            end
+            end;
+        Result -> Result
     end.
 
 would_exceed_queue_limit(Exceeds, More, VHost) ->
-    Exceeds(More, VHost) =/= false andalso Exceeds(More - lists:sum([min(N, ?FREE) || _ := N <- owned(VHost)]), VHost).
+    case Exceeds(More, VHost) of
+        Answer when element(1, Answer) =:= true -> Exceeds(More - lists:sum([min(N, ?FREE) || _ := N <- owned(VHost)]), VHost);
+        Answer -> Answer
+    end.
 
 %% The number of exclusive queues by connection.
 owned(VHost) ->

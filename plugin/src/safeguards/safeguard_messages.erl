@@ -4,24 +4,37 @@
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
 -include_lib("amqp10_common/include/amqp10_framing.hrl").
 -export([convert/4, x_header/3, from_091/3, infer_type/2, urn_string_to_uuid/2, get_property/3, init_from_stream/3,
-         ensure_content_decoded/2, encode_described/4, decode_annotations/2, decode_map/2, basic_get/6,
-         build_simple_method_frame/3]).
+         encode_described/4, decode_annotations/2, decode_map/2, basic_get/6, build_simple_method_frame/3]).
 
--guards([{mc, convert, 3}, {mc, x_header, 2}, {mc_amqpl, from_091, 2}, {mc_util, infer_type, 1},
-         {mc_util, urn_string_to_uuid, 1}, {mc_amqp, get_property, 2}, {mc_amqp, init_from_stream, 2},
-         {rabbit_binary_parser, ensure_content_decoded, 1}, {amqp10_framing, encode_described, 3},
-         {amqp10_framing, decode_annotations, 1}, {amqp10_framing, decode_map, 1},
-         {rabbit_mgmt_wm_queue_get, basic_get, 5}, {rabbit_binary_generator, build_simple_method_frame, 2}]).
+-guards([{mc, [convert/3], "A message that a stream or another protocol cannot express crashes its writer or consumers."},
+         {mc, [x_header/2], "An x-stream-filter-value that is not a string can crash whoever writes to the stream."},
+         {mc_amqpl, [from_091/2], "Streams and other protocols may not get a decimal header as its exact text."},
+         {mc_util, [infer_type/1], "A float or null in a modified outcome can crash the message's next consumer."},
+         {mc_util, [urn_string_to_uuid/1], "A message ID that only begins like a UUID is lost in streams and other protocols."},
+         {mc_amqp, [get_property/2], "An invalid TTL or priority in an AMQP 1.0 annotation can crash the message's consumers."},
+         {mc_amqp, [init_from_stream/2], "A stream entry that is not AMQP 1.0 crashes each AMQP or STOMP consumer that reaches it."},
+         {amqp10_framing, [encode_described/3], "A null in an AMQP 1.0 annotation can crash the message's consumers."},
+         {amqp10_framing, [decode_annotations/1], "An annotation of a described type can crash the message's consumers."},
+         {amqp10_framing, [decode_map/1], "An application property of a described type can crash the message's consumers."},
+         {rabbit_mgmt_wm_queue_get, [basic_get/5], "Getting a message over HTTP can lose it if a property is not UTF-8."},
+         {rabbit_binary_generator, [build_simple_method_frame/2],
+          "A routing key of more than 255 bytes from another protocol closes AMQP 0-9-1 consumers."}]).
 
 %% Bytes: the longest name in an AMQP 0-9-1 method, and the longest string in MQTT.
 -define(SHORT_STRING, 255).
 -define(MQTT_STRING, 65535).
 
 %% If the message does not convert, its fields that do not are turned into text or left out. The stored one is unchanged.
-convert(_, Protocol, {mc, Protocol, _, _} = Msg, _) -> Msg;
-convert(Convert, Protocol, Msg, Env) ->
+%% If that does not help, the result or error is RabbitMQ's own.
+convert(Convert, Protocol, {mc, Source, _, _} = Msg, Env) when Source =/= Protocol ->
     Checked = fun(Candidate) -> encodable(Protocol, Convert(Protocol, Candidate, Env)) end,
-    try Checked(Msg) catch _:_ -> safeguard_fields:salvage(Checked, Msg) end.
+    try Checked(Msg)
+    catch _:_ ->
+        try true = plugin_parts:runs(safeguard_fields), safeguard_fields:salvage(Checked, Msg)
+        catch _:_ -> Convert(Protocol, Msg, Env)
+        end
+    end;
+convert(Convert, Protocol, Msg, Env) -> Convert(Protocol, Msg, Env).
 
 %% Some conversions succeed with values that only the connection's writer fails on.
 encodable(mc_mqtt, Msg) ->
@@ -56,19 +69,22 @@ x_header(Read, <<"x-stream-filter-value">> = Name, Msg) ->
 x_header(Read, Name, Msg) -> Read(Name, Msg).
 
 %% Text is exact, and unlike AMQP 1.0's decimals, every client can decode it.
-from_091(_, decimal, Value) -> {utf8, plugin_decimal:text({decimal, Value})};
+from_091(_, decimal, {Scale, Digits} = Value) when is_integer(Scale), is_integer(Digits) ->
+    {utf8, plugin_decimal:text({decimal, Value})};
 from_091(Convert, Type, Value) -> Convert(Type, Value).
 
 %% The annotations of a `modified` outcome have lost their types.
-infer_type(_, Value) when is_float(Value) -> {double, Value};
-infer_type(_, null) -> null;
-infer_type(Infer, Value) -> Infer(Value).
+infer_type(Infer, Value) ->
+    try Infer(Value)
+    catch error:function_clause when is_float(Value) -> {double, Value};
+          error:function_clause when Value =:= null -> null
+    end.
 
 %% An ID that only begins like a UUID stays a string.
 urn_string_to_uuid(Parse, Text) ->
     try Parse(Text) of
-        {ok, <<_:128>>} = Uuid -> Uuid;
-        _ -> {error, not_urn_string}
+        {ok, <<Bytes/binary>>} when byte_size(Bytes) =/= 16 -> {error, not_urn_string};
+        Result -> Result
     catch error:badarg -> {error, not_urn_string}
     end.
 
@@ -91,30 +107,30 @@ with_routing_key(Msg) -> mc:set_annotation(rk, message_backup_terms:routing_keys
 %% A null in annotations is decoded as `undefined`, which cannot be encoded again.
 encode_described(Encode, Kind, Code, Section) ->
     case Encode(Kind, Code, Section) of
-        {described, Descriptor, {map, Pairs}} ->
-            {described, Descriptor, {map, [{Name, case Value of undefined -> null; _ -> Value end} || {Name, Value} <- Pairs]}};
+        {described, Descriptor, {map, Pairs}} when is_list(Pairs) ->
+            {described, Descriptor, {map, [case Pair of {Name, undefined} -> {Name, null}; _ -> Pair end || Pair <- Pairs]}};
         Described -> Described
     end.
 
 %% A described value is the application's. RabbitMQ takes it for one of AMQP's own records, which it cannot encode again.
 decode_annotations(Decode, Pairs) -> decode_map(Decode, Pairs).
 
-decode_map(Decode, Pairs) ->
-    lists:flatmap(fun({Name, {described, _, _} = Value}) -> [{Checked, Value} || {Checked, _} <- Decode([{Name, null}])];
-                     (Pair) -> Decode([Pair])
-                  end, Pairs).
+decode_map(Decode, Pairs) when is_list(Pairs) ->
+    Hidden = [case Pair of {Name, {described, _, _}} -> {Name, null}; _ -> Pair end || Pair <- Pairs],
+    case Decode(Hidden) of
+        Decoded when Hidden =/= Pairs, length(Decoded) =:= length(Pairs) ->
+            lists:zipwith(fun({_, {described, _, _} = Value}, {Checked, _}) -> {Checked, Value}; (_, Pair) -> Pair end,
+                          Pairs, Decoded);
+        Result -> Result
+    end;
+decode_map(Decode, Other) -> Decode(Other).
 
 %% The HTTP API acknowledges the messages before it encodes them as JSON, which fails on bytes that are not UTF-8.
 basic_get(Get, Channel, Queue, Mode, Encoding, Truncate) ->
     case Get(Channel, Queue, Mode, Encoding, Truncate) of
-        none -> none;
-        Fields -> [{Name, case Name of payload -> Value; _ -> message_backup_text:escape(Value, 1 bsl 32) end} || {Name, Value} <- Fields]
+        Fields when is_list(Fields) -> lists:map(fun as_json/1, Fields);
+        Result -> Result
     end.
 
-%% Erlang has no NaN or infinity, so such a message cannot be accepted. Without this, the connection closes with no reason.
-ensure_content_decoded(Decode, Content) ->
-    try Decode(Content)
-    catch error:function_clause:Stack ->
-        Name = case Stack of [{_, parse_table, [<<Size, Key:Size/binary, _/binary>>], _} | _] -> Key; _ -> <<"an array">> end,
-        rabbit_misc:precondition_failed("the header value in ~0p is NaN, infinite or malformed", [binary_to_list(Name)])
-    end.
+as_json({Name, Value}) when Name =/= payload -> {Name, message_backup_text:escape(Value, 1 bsl 32)};
+as_json(Field) -> Field.

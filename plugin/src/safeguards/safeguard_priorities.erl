@@ -1,38 +1,44 @@
 %% Gives `x-max-priority` its classic meaning on a quorum queue, which RabbitMQ would refuse to declare with it.
 %%
-%% A quorum queue always has the priorities 0 to 31, and ranks a message without one as 4. It reads the rank from an
-%% annotation, so AMQP 0-9-1 consumers still see a priority as it was published, and 0 for none.
+%% A quorum queue always has the priorities 0 to 31, and ranks a message without one as 4. It reads the rank from the
+%% message's priority, so quorum_compat_priority keeps the published one for consumers and for the next queue.
 -module(safeguard_priorities).
 -export([arguments/2, deliver/5, rank/2]).
 
--guards([{rabbit_queue_type, arguments, 1}, {rabbit_queue_type, deliver, 4}]).
-
--include_lib("rabbit/include/mc.hrl").
+%% Running applications declare their queues with the arguments that the first permits.
+-guards([{rabbit_queue_type, [arguments/1], required},
+         {rabbit_queue_type, [deliver/4], "Quorum queues ignore x-max-priority, and rank a message without a priority as 4."}]).
 
 -define(ARGUMENT, <<"x-max-priority">>).
 -define(HIGHEST, 31).
 %% The priorities below this keep a rank each, whatever the maximum. Applications mostly use those.
 -define(EXACT, 16).
 
-%% RabbitMQ refuses the arguments in this list unless the queue's type has them. It does not compare this one when a
-%% quorum queue is declared again, so a queue that was created without it keeps working.
-arguments(All, queue_arguments) -> All(queue_arguments) -- [?ARGUMENT || plugin_parts:runs(quorum_compat)];
-arguments(All, Kind) -> All(Kind).
+%% RabbitMQ refuses the arguments in this list unless the queue's type has them. It does not compare these when a
+%% quorum queue is declared again, so a queue that was created without them keeps working. The HTTP API and imports store
+%% the hints for classic queues: a tool such as Terraform would replace a queue that lacks an argument it asked for.
+arguments(All, Kind) ->
+    case Kind =:= queue_arguments andalso plugin_parts:runs(quorum_compat) of
+        true -> All(Kind) -- [?ARGUMENT | quorum_compat:hints()];
+        false -> All(Kind)
+    end.
 
 %% The unranked queues come first, because only a stream can fail a delivery.
-deliver(Deliver, Targets, Msg, Options, State) ->
-    case maps:groups_from_list(fun(Target) -> maximum(Target) end, Targets) of
+deliver(Deliver, Targets, Given, Options, State) when is_list(Targets) ->
+    Msg = quorum_compat_priority:published(Given),
+    case maps:groups_from_list(fun(Target) -> try maximum(Target) catch error:_ -> none end end, Targets) of
         #{none := _} = Groups when map_size(Groups) =:= 1 -> Deliver(Targets, Msg, Options, State);
         Groups ->
             maps:fold(fun(Most, Ranked, {ok, Before, Actions}) ->
-                              Copy = mc:set_annotation(?ANN_PRIORITY, rank(mc:priority(Msg), Most), Msg),
+                              Copy = quorum_compat_priority:ranked(rank(mc:priority(Msg), Most), Msg),
                               maybe
                                   {ok, After, More} ?= Deliver(Ranked, Copy, Options, Before),
                                   {ok, After, Actions ++ More}
                               end;
                          (_, _, Error) -> Error
                       end, Deliver(maps:get(none, Groups, []), Msg, Options, State), maps:remove(none, Groups))
-    end.
+    end;
+deliver(Deliver, Targets, Msg, Options, State) -> Deliver(Targets, Msg, Options, State).
 
 maximum({Target, _RouteInfos}) -> maximum(Target);
 maximum(Target) ->

@@ -6,24 +6,22 @@
 -include_lib("rabbit_common/include/resource.hrl").
 -export([handle_event/4, recent/0]).
 
--guards([{rabbit_queue_type, handle_event, 3}]).
+-guards([{rabbit_queue_type, [handle_event/3], "Nothing warns that a message is near its delivery limit."}]).
 
 -define(TABLE, plugin_parts).
 %% Seconds for which a queue is reported.
 -define(SHOWN, 86400).
 
+%% Noting fails while the application is not running, and must never affect the delivery.
 handle_event(Handle, QName, Event, State) ->
-    case Handle(QName, Event, State) of
-        {ok, _, Actions} = Result ->
-            Counts = [mc:get_annotation(<<"x-delivery-count">>, Msg)
-                      || {deliver, _, _, Messages} <- Actions, {_, _, _, true, Msg} <- Messages],
-            case lists:max([0 | [Count || Count <- Counts, is_integer(Count)]]) of
-                0 -> ok;
-                Highest -> try note(QName, Highest) catch error:badarg -> ok end % the application is not running
-            end,
-            Result;
-        Result -> Result
-    end.
+    Result = Handle(QName, Event, State),
+    try [note(QName, lists:max(Counts)) || [_ | _] = Counts <- [counts(Result)]] catch error:_ -> [] end,
+    Result.
+
+counts({ok, _, Actions}) ->
+    [Count || {deliver, _, _, Messages} <- Actions, {_, _, _, true, Msg} <- Messages,
+              Count <- [mc:get_annotation(<<"x-delivery-count">>, Msg)], is_integer(Count), Count > 0];
+counts(_) -> [].
 
 note(QName, Count) ->
     maybe

@@ -2,22 +2,25 @@
 -module(safeguard_replicas).
 -export([handle_cast/3, handle_info/3, maybe_add_member/5]).
 
--define(SERVER, rabbit_quorum_queue_periodic_membership_reconciliation).
--guards([{?SERVER, handle_cast, 2}, {?SERVER, handle_info, 2}, {?SERVER, maybe_add_member, 4}]).
+-guards([{rabbit_quorum_queue_periodic_membership_reconciliation, [handle_cast/2, handle_info/2],
+          "While clients keep declaring queues or policies, an under-replicated queue gets no further replicas."},
+         {rabbit_quorum_queue_periodic_membership_reconciliation, [maybe_add_member/4],
+          "A slow probe's queue can get further replicas, which can fail a single check of the probe."}]).
 
 %% Each new queue or policy moves the next run to 10 s from now, so steady declarations would postpone it forever.
 %% Only the first after a run may move it.
-handle_cast(Handle, Trigger, State) ->
+handle_cast(Handle, {membership_reconciliation_trigger, _} = Trigger, State) ->
     case put(?MODULE, scheduled) of
         undefined -> Handle(Trigger, State);
         scheduled -> {noreply, State}
-    end.
+    end;
+handle_cast(Handle, Other, State) -> Handle(Other, State).
 
 handle_info(Handle, Timer, State) -> erase(?MODULE), Handle(Timer, State).
 
 %% With a second replica, a probe's queue would stop when another node is lost, and its own node would count as failing.
 maybe_add_member(Add, Q, Running, Members, Size) ->
-    case quorum_compat_queue:is_of_probe(amqqueue:get_name(Q)) of
+    case try quorum_compat_queue:is_of_probe(amqqueue:get_name(Q)) catch error:_ -> false end of
         true -> noop;
         false -> Add(Q, Running, Members, Size)
     end.

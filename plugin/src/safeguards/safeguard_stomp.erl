@@ -4,14 +4,15 @@
 -export([is_native/0, is_stomp/0, as_by_channel/1, consumer_arguments/2]).
 -export([infos/3, handle_info/3, handle_queue_actions/3, create_queue/3]).
 
--guards([{rabbit_stomp_reader, infos, 2}, {rabbit_stomp_reader, handle_info, 2},
-         {rabbit_stomp_processor, handle_queue_actions, 2}, {rabbit_stomp_processor, create_queue, 2}]).
+-guards([{rabbit_stomp_reader, [infos/2, handle_info/2], "STOMP connections escape the limits, and outlive their user."},
+         {rabbit_stomp_processor, [handle_queue_actions/2], "A STOMP client gets no answer when a full queue refuses its message."},
+         {rabbit_stomp_processor, [create_queue/2], "At max_queues, STOMP clients cannot use existing queues either."}]).
 
 %% Whether the installed RabbitMQ needs these guards.
 is_native() -> plugin_check:exists({rabbit_stomp_processor, handle_queue_event, 2}).
 
 %% Whether the calling process is a STOMP connection.
-is_stomp() -> case get('$initial_call') of {rabbit_stomp_reader, _, _} -> true; _ -> false end.
+is_stomp() -> case get('$initial_call') of {rabbit_stomp_reader, _, _} -> plugin_parts:runs(?MODULE); _ -> false end.
 
 %% RabbitMQ gives every queue the node's default type, even the exclusive queue of a /topic/ subscription.
 as_by_channel(Q) ->
@@ -41,7 +42,7 @@ infos(Infos, Items, State) ->
     end.
 
 %% This is how RabbitMQ closes a tracked connection. The state begins with the socket (#reader_state{}).
-handle_info(_, {shutdown, Reason}, State) ->
+handle_info(_, {shutdown, Reason}, State) when is_list(Reason); is_binary(Reason) ->
     Text = unicode:characters_to_binary(io_lib:format("~ts", [Reason])),
     Headers = ["message:connection_forced\ncontent-length:", integer_to_list(byte_size(Text))],
     _ = (catch rabbit_net:send(element(2, State), ["ERROR\n", Headers, "\n\n", Text, 0])),

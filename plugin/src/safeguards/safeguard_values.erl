@@ -1,18 +1,18 @@
-%% Keeps arguments, policies and annotations within what a queue can handle. Above all, Erlang's timers end at about 292
-%% years. Beyond that a quorum queue crashes on every member that becomes its leader, because the value is in its log.
+%% Keeps arguments, policies and annotations within what a queue can handle, where they enter it on any protocol. Above
+%% all, no duration exceeds the range of Erlang's timers.
 -module(safeguard_values).
--export([args_policy_lookup/4, consume/4, settle/6, apply/5, handle_aux/7]).
+-export([args_policy_lookup/4, consume/4, settle/6]).
 
-%% Where values enter a queue, on any protocol.
--guards([{rabbit_queue_type_util, args_policy_lookup, 3}, {rabbit_queue_type, consume, 3}, {rabbit_queue_type, settle, 5}]).
-%% Where a state machine asks for timers. These revive a queue whose log already holds such a value.
--guards([{ra_machine, apply, 4}, {ra_machine, handle_aux, 6}]).
+-guards([{rabbit_queue_type_util, [args_policy_lookup/3],
+          "A TTL of centuries crashes a classic queue, and a new stream's segments do not fit its limit at first."},
+         {rabbit_queue_type, [consume/3], "A consumer timeout of centuries is stored as it is given."},
+         {rabbit_queue_type, [settle/5], "An AMQP 1.0 consumer can hide a message for good with a delivery time in the wrong unit."}]).
 
 -define(DURATIONS, [<<"message-ttl">>, <<"expires">>, <<"consumer-timeout">>, <<"consumer-disconnected-timeout">>,
                     <<"delayed-retry-min">>, <<"delayed-retry-max">>]).
 -define(DELIVERY_TIME, <<"x-opt-delivery-time">>).
-%% Bytes. A stream whose segments are smaller than their header confirms nothing.
--define(SMALLEST_SEGMENT, 1000).
+%% Bytes: the minimum of RabbitMQ 4.3.8. Before that, a stream with segments smaller than their header confirms nothing.
+-define(SMALLEST_SEGMENT, 4096).
 -define(LONG_MAX, (1 bsl 63 - 1)).
 
 %% The queue keeps its arguments and policies as they were given, so a redeclaration still matches.
@@ -27,19 +27,15 @@ setting(<<"max-age">>, <<Age/binary>>) ->
 setting(Name, Value) ->
     case lists:member(Name, ?DURATIONS) of true -> delayed_exchange_time:bounded(Value); false -> Value end.
 
-consume(Consume, Q, #{args := Args} = Spec, State) ->
-    case rabbit_misc:table_lookup(Args, <<"x-stream-offset">>) of
-        {Type, _} when Type =:= float; Type =:= double; Type =:= decimal ->
-            {error, precondition_failed, "x-stream-offset must be an integer, a timestamp or a string, not a ~ts", [Type]};
-        _ -> Consume(Q, Spec#{args := lists:map(fun argument/1, safeguard_stomp:consumer_arguments(Q, Args))}, State)
-    end;
+consume(Consume, Q, #{args := Args} = Spec, State) when is_list(Args) ->
+    Consume(Q, Spec#{args := lists:map(fun argument/1, safeguard_stomp:consumer_arguments(Q, Args))}, State);
 consume(Consume, Q, Spec, State) -> Consume(Q, Spec, State).
 
 argument({<<"x-consumer-timeout">> = Name, Type, Value}) -> {Name, Type, delayed_exchange_time:bounded(Value)};
 argument(Argument) -> Argument.
 
 %% The `modified` outcome of AMQP 1.0. A refusal ends the session, which returns its messages to the queue.
-settle(Settle, QName, {modify, Failed, Undeliverable, Annotations}, Tag, Ids, State) ->
+settle(Settle, QName, {modify, Failed, Undeliverable, #{} = Annotations}, Tag, Ids, State) ->
     Settle(QName, {modify, Failed, Undeliverable, maps:map(fun annotation/2, Annotations)}, Tag, Ids, State);
 settle(Settle, QName, Operation, Tag, Ids, State) -> Settle(QName, Operation, Tag, Ids, State).
 
@@ -54,21 +50,3 @@ annotation(Name, _) when byte_size(Name) > 255 -> refuse("the annotation name ~0
 annotation(_, Value) -> Value.
 
 refuse(Format, Args) -> rabbit_amqp_util:protocol_error({symbol, <<"amqp:invalid-field">>}, Format, Args).
-
-%% Timers are not replicated state, so members with and without these guards agree.
-apply(Apply, Machine, Meta, Command, State) ->
-    case Apply(Machine, Meta, Command, State) of
-        {Next, Reply, Effects} -> {Next, Reply, timers(Effects)};
-        Result -> Result
-    end.
-
-handle_aux(Handle, Machine, RaftState, Type, Command, Aux, State) ->
-    case Handle(Machine, RaftState, Type, Command, Aux, State) of
-        {no_reply, NextAux, Next, Effects} -> {no_reply, NextAux, Next, timers(Effects)};
-        Result -> Result
-    end.
-
-timers([Effect | Effects]) -> [timers(Effect) | timers(Effects)];
-timers({timer, Name, Duration}) -> {timer, Name, delayed_exchange_time:bounded(Duration)};
-timers({timer, Name, Time, {abs, true}}) when is_integer(Time) -> {timer, Name, delayed_exchange_time:deadline(Time), {abs, true}};
-timers(Other) -> Other.

@@ -281,8 +281,39 @@ def test_max_priority_orders_a_quorum_queue_as_it_does_a_classic_one(broker, cha
     def order(queue):
         return [channel.basic_get(queue, auto_ack=True)[1].priority for _ in range(6)]
 
-    assert order(name) == [5, 9, 2, 1, None if kind == "classic" else 0, 0]
+    assert order(name) == [5, 9, 2, 1, None, 0]
     assert order(f"{name}-plain") == [9, 5, None, 2, 1, 0]
+
+
+@pytest.mark.parametrize("strategy", ["at-most-once", "at-least-once"])
+@pytest.mark.parametrize(
+    ("of_work", "priority", "order"),
+    [({}, None, [None, None, 3]), ({}, 9, [9, None, 3]), ({"x-max-priority": 10}, 9, [9, 3, None])],
+)
+def test_a_dead_letter_is_ranked_by_its_published_priority(channel, name, strategy, of_work, priority, order):
+    declare(channel, name, of_work)
+    to_work = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": name, "x-dead-letter-strategy": strategy}
+    declare(channel, f"{name}-wait", {"x-max-priority": 2, **to_work})
+    channel.basic_publish("", f"{name}-wait", b"retried", pika.BasicProperties(priority=priority, expiration="1"))
+    eventually(lambda: depth(channel, name) == 1)
+    for other in (None, 3):
+        send(channel, name, priority=other)
+    taken = [channel.basic_get(name, auto_ack=True) for _ in range(3)]
+    assert (taken[0][2], [properties.priority for _, properties, _ in taken]) == (b"retried", order)
+
+
+@pytest.mark.parametrize(
+    "hint", [{"x-queue-mode": "lazy"}, {"x-queue-version": 2}, {"x-queue-master-locator": "min-masters"}]
+)
+def test_the_http_api_and_imports_accept_a_classic_hint_and_show_it_again(broker, channel, name, hint):
+    queue = {"durable": True, "auto_delete": False, "arguments": hint}
+    for _ in range(2):
+        broker.api("POST", "definitions/%2F", {"queues": [{"name": f"{name}-import", **queue}]})
+        broker.api("PUT", f"queues/%2F/{name}-put", queue)
+    for created in (f"{name}-import", f"{name}-put"):
+        found = broker.api("GET", f"queues/%2F/{created}?disable_stats=true")
+        assert found["arguments"] == {"x-queue-type": "quorum", **hint}
+        assert declare(channel, created).queue == declare(channel, created, hint).queue == created
 
 
 def test_a_queue_that_was_created_without_max_priority_accepts_a_declaration_with_it(channel, name):

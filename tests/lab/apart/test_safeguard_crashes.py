@@ -38,6 +38,15 @@ catch ra:process_command({'%2F_payments', node()}, Enqueue).
 """
 """What a `message-ttl` policy of "never" writes to the log. A client could not close its channel afterward."""
 
+KILL_ONCE_APPLIED = """
+Before = whereis('%2F_expiring'),
+Before ! tick_timeout,
+timer:sleep(300),
+exit(Before, kill),
+timer:sleep(2000).
+"""
+"""A replica stores its applied index with each tick. The file gets that up to 5 s later."""
+
 DEAD_LETTER_WORKERS = "[Worker || {_, Worker, _, _} <- supervisor:which_children(rabbit_fifo_dlx_sup)]"
 
 
@@ -237,3 +246,18 @@ def test_the_crash_report_of_a_process_with_a_large_state_is_short(brokers):
     before = output.stat().st_size
     brokers.evaluate(CRASH_WITH_A_LARGE_STATE)
     assert 1000 < output.stat().st_size - before < 300_000
+
+
+@pytest.mark.expects_crash(process="%2F_expiring|ra_server_sup", reason="killed")
+def test_a_replica_that_restarts_sends_no_dead_letter_again(brokers):
+    to_dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "expired", "x-message-ttl": 1}
+    with brokers.channel() as channel:
+        channel.queue_declare("expired", durable=True)
+        channel.queue_declare("expiring", durable=True, arguments={"x-quorum-initial-group-size": 1, **to_dead, **HERE})
+        for number in range(20):
+            channel.basic_publish("", "expiring", str(number))
+        deliveries = channel.consume("expired", auto_ack=True, inactivity_timeout=10)
+        assert [int(next(deliveries)[2]) for _ in range(20)] == list(range(20))
+        brokers.evaluate(KILL_ONCE_APPLIED)
+        channel.basic_publish("", "expiring", b"last")
+        assert next(deliveries)[2] == b"last"

@@ -1,6 +1,7 @@
 """Ra names a quorum queue VHOST_QUEUE. The queue that has such a name keeps it, with its messages."""
 
 import itertools
+import time
 import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,7 +10,7 @@ import pytest
 from pika.exceptions import ChannelClosedByBroker
 
 from tests.lab.apart.brokers import broker_image, plain_brokers, quoted
-from tests.lab.apart.test_queue_semantics import declare, drain, send
+from tests.lab.apart.test_queue_semantics import declare, drain, eventually, send
 from tests.lab.apart.values.outcomes import BrokenError, RefusedError
 from tests.lab.apart.values.team import Team, broker_with_all_protocols
 
@@ -24,6 +25,20 @@ EACH = "[ok = ra:%s(quorum_queues, {'%s', N}) || N <- lists:sublist(lists:sort([
 DELETE_RECORD = """
 {ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"%s">>, queue, <<"%s">>)),
 ok = rabbit_amqqueue:internal_delete(Q, <<"test">>).
+"""
+SHARE_WITH_A_DELAY_QUEUE = """
+{ok, Team} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"SHOP">>, queue, <<"eu_amq.delayed.gone">>)),
+Name = rabbit_misc:r(<<"SHOP_eu">>, queue, <<"amq.delayed.gone">>),
+Q = amqqueue:new(Name, amqqueue:get_pid(Team), true, false, none, [], <<"SHOP_eu">>, #{}, rabbit_quorum_queue),
+ok = rabbit_db_queue:set(amqqueue:set_type_state(Q, amqqueue:get_type_state(Team))),
+delayed_exchange_broker:remove_if_unused(Name).
+"""
+"""As release 0.5 could leave it, for an exchange that has been deleted since."""
+CHANGE_RECORDED_ID = """
+rabbit_amqqueue:update(rabbit_misc:r(<<"%s">>, queue, <<"%s">>), fun(Q) ->
+    #{nodes := Ids} = State = amqqueue:get_type_state(Q),
+    amqqueue:set_type_state(Q, State#{nodes := Ids#{node() := <<"ANOTHER">>}})
+end).
 """
 
 
@@ -126,6 +141,26 @@ def test_a_delayed_exchange_takes_no_teams_queue_and_the_status_says_so(brokers,
     problems = [one["problem"] or "" for one in brokers.api("GET", "plugin-status")]
     assert any(f"'later' in vhost '{shop}_eu' cannot get its queue" in problem for problem in problems)
     assert_kept(brokers, shop, "eu_amq.delayed.later")
+
+
+def test_a_delay_queue_neither_deletes_nor_consumes_a_queue_whose_name_it_shares(brokers, shop):
+    with brokers.channel(vhost=shop) as channel:
+        declare(channel, "eu_amq.delayed.gone")
+    assert brokers.evaluate(SHARE_WITH_A_DELAY_QUEUE.replace("SHOP", shop)) == "kept"
+    fill(brokers, shop, "eu_amq.delayed.gone")
+    time.sleep(3)  # a delay worker would have dropped the messages by now
+    assert_kept(brokers, shop, "eu_amq.delayed.gone")
+
+
+@pytest.mark.drill
+def test_a_stopped_replica_is_restarted_only_if_it_is_the_queues_own(brokers, shop):
+    for queue in ("foreign", "own"):
+        fill(brokers, shop, queue)
+    brokers.evaluate(CHANGE_RECORDED_ID % (shop, "foreign"))
+    for queue in ("foreign", "own"):
+        brokers.evaluate(EACH % ("stop_server", f"{shop}_{queue}", 1))
+    eventually(lambda: time.sleep(2) or brokers.evaluate(f"is_pid(whereis({shop}_own)).") == "true", 90)
+    assert brokers.evaluate(f"timer:sleep(2000), whereis({shop}_foreign).") == "undefined"
 
 
 def test_a_replica_without_a_queue_gives_up_the_name_and_keeps_its_files(brokers, shop):

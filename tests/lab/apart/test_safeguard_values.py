@@ -1,10 +1,8 @@
 """Values that would overflow a timer or fail a conversion have the effect that their sender expects."""
 
-import math
 import re
 import time
 from decimal import Decimal
-from types import SimpleNamespace
 
 import pika
 import pytest
@@ -131,9 +129,3 @@ def test_a_stream_keeps_decimals_as_exact_text_and_all_else_that_it_can_express(
         _, _, got, body = receive(channel, "log", **{"x-stream-offset": "first"})
     assert (body, got.message_id, got.app_id) == (b"body", sent.message_id, "shop")
     assert got.headers == {"price": "-12.05", "x-prices": ["0.001"], "mine": 7, "x-stream-offset": 0}
-
-
-def test_a_header_that_erlang_cannot_represent_is_refused_by_name(broker, monkeypatch):
-    monkeypatch.setattr(pika.data, "math", SimpleNamespace(isfinite=lambda _: True))  # other clients send it
-    with broker.channel() as channel, pytest.raises(pika.exceptions.ChannelClosedByBroker, match=r"ratio.* is NaN"):
-        channel.basic_publish("", "nowhere", b"", pika.BasicProperties(headers={"ratio": math.nan}))

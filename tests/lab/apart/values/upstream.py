@@ -30,9 +30,16 @@ REFUSALS = (
         "Amqp091: the connection is closed",
         Pattern("rabbit_reader", "rabbit_binary_parser:parse_table"),
     ),
-    # A stream offset that is neither a number nor text.
+    # NaN or infinity in a message's headers.
     Refusal(
-        r"amqp091\|consumer\|x-stream-offset\|(true|false|void|bytes|[\w ]*(array|table)[\w ]*)\|",
+        r"amqp091\|header\|[^|]+\|(float|double) (nan|-?inf)\|",
+        "Amqp091: 541",
+        Pattern("rabbit_channel", "rabbit_binary_parser.parse_table"),
+    ),
+    # A stream offset that is neither an integer nor text.
+    Refusal(
+        r"amqp091\|consumer\|x-stream-offset\|"
+        r"(true|false|void|bytes|(float|double|decimal) [^|]+|[\w ]*(array|table)[\w ]*)\|",
         "Amqp091: 541",
         Pattern("rabbit_channel", "osiris_log,resolve_offset_location"),
     ),

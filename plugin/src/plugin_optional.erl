@@ -1,0 +1,38 @@
+%% What a node leaves out because it does not fit the installed RabbitMQ. plugin_check decides that before the broker starts.
+-module(plugin_optional).
+-export([features/0, save/2, is_left_out/1, left_out/0, directory/0]).
+
+%% The modules that work only together, and what is lost without them. Guards say that themselves (safeguard_code).
+features() ->
+    [{[quorum_failover], "Queues take longer to elect a leader after a node is lost."},
+     {[quorum_recovery], "A starting broker recovers its queues one at a time."},
+     {[quorum_repair], "An incomplete queue or a replica that kept crashing waits until its broker restarts."},
+     {[safeguard_dead_letters, safeguard_workers], "Crashing dead-letter workers can stop dead-lettering for all teams."},
+     {[safeguard_fields], "A message that another protocol cannot express closes that protocol's consumers."},
+     {[safeguard_reports], "The crash report of a large process can exhaust the node's memory."},
+     {[safeguard_watchdog], "A shared process that RabbitMQ has given up on stays down until the broker restarts."},
+     {[vhost_budget, vhost_client_limits, vhost_retained_limit],
+      "The teams' max_bytes, max_channels, max_consumers and limits on retained messages are not enforced."}].
+
+%% Modules must not run. Items are {Name, Unprotected}, for the status.
+save(Modules, Items) ->
+    ok = filelib:ensure_path(directory()),
+    persistent_term:put(?MODULE, {Modules, Items}),
+    ok = file:write_file(file(), term_to_binary({Modules, Items}, [deterministic])).
+
+is_left_out(Module) -> lists:member(Module, element(1, saved())).
+
+left_out() -> [#{name => list_to_binary(Name), unprotected => list_to_binary(Text)} || {Name, Text} <- element(2, saved())].
+
+saved() ->
+    maybe
+        undefined ?= persistent_term:get(?MODULE, undefined),
+        Saved = case file:read_file(file()) of {ok, Bytes} -> binary_to_term(Bytes); {error, enoent} -> {[], []} end,
+        persistent_term:put(?MODULE, Saved),
+        Saved
+    end.
+
+file() -> filename:join(directory(), "left-out").
+
+%% It holds what the check builds for this RabbitMQ.
+directory() -> filename:join(filename:dirname(filename:dirname(code:which(?MODULE))), "guarded").
