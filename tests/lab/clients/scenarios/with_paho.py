@@ -71,6 +71,18 @@ def wills():
 
 
 @scenario
+def unheard_will():
+    """A delayed MQTT will is due while nobody subscribes to it"""
+    delay, session = Properties(PacketTypes.WILLMESSAGE), Properties(PacketTypes.CONNECT)
+    delay.WillDelayInterval, session.SessionExpiryInterval = 2, 300
+    options = {"options": {"properties": session}, "protocol": mqtt.MQTTv5}
+    cut(connect("meter", lambda client: client.will_set("meter/state", "gone", 1, properties=delay), **options))
+    time.sleep(10)
+    late = subscribed(connect(), "meter/state")
+    return "Gives it to a later subscriber" if within(25, lambda: late.inbox) else "Drops it"
+
+
+@scenario
 def large_retained():
     """Paho: a retained message of 25 kB"""
     gateway = subscribed(connect(), "inventory")

@@ -133,6 +133,27 @@ def close_priorities():
 
 
 @scenario
+def requeued_priority():
+    """With `x-max-priority`, a message of priority 1 is requeued while one of 9 waits"""
+    one = channel("requeued", **{"x-max-priority": 10})
+    send(one, "requeued", [1], priority=1)
+    held = one.basic_get("requeued")[0]
+    send(one, "requeued", [9], priority=9)
+    one.basic_nack(held.delivery_tag)
+    one.connection.sleep(0.5)
+    return f"Delivers {take(one, 'requeued')[0]} first"
+
+
+@scenario
+def priority_zero():
+    """Without `x-max-priority`, a message of priority 0 is followed by one without a priority"""
+    one = channel("unranked")
+    for priority in (0, None):
+        send(one, "unranked", [priority], priority=priority)
+    return "Keeps their order" if take(one, "unranked") == ["0", "None"] else "Reverses them"
+
+
+@scenario
 def max_length():
     """A queue with `x-max-length: 2` gets 10 messages"""
     one = channel("short", **{"x-max-length": 2})

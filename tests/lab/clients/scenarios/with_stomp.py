@@ -53,6 +53,19 @@ def reply():
 
 
 @scenario
+def drop_head():
+    """A STOMP client sends 8 messages with the headers `x-max-length:3` and `x-overflow:drop-head`"""
+    sender, headers = Session(), {"x-max-length": "3", "x-overflow": "drop-head", "receipt": "sent"}
+    for number in range(8):
+        sender.link.send("/queue/latest", str(number), headers=headers)
+        try:
+            assert sender.next().cmd == "RECEIPT"
+        except (AssertionError, queue.Empty):
+            return "Refuses the last ones"
+    return "Accepts all"
+
+
+@scenario
 def session_queues():
     """STOMP clients subscribe to 210 different `/queue/` destinations, one after the other"""
     for number in range(210):
