@@ -6,7 +6,8 @@
 -include_lib("rabbit_common/include/resource.hrl").
 -export([declare/2, check/1, is_shared/1]).
 
-%% Milliseconds for the metadata store, and for a peer.
+%% Milliseconds for the metadata store, as RabbitMQ allows it, and for a peer.
+-define(FENCE, 30000).
 -define(TIMEOUT, 5000).
 %% Bytes. RabbitMQ replaces a longer internal name with a random one.
 -define(LONGEST, 255).
@@ -19,7 +20,7 @@ declare(QName, Declare) ->
     case unless_taken(QName, Declare) of
         {protocol_error, internal_error, _, [_, _, _, cluster_not_formed]} = Error ->
             case byte_size(internal(QName)) =< ?LONGEST of
-                true -> locked(QName, fun() -> again(QName, Declare, Error) end);
+                true -> locked(QName, fun() -> again(QName, Declare, Error) end, infinity);
                 false -> Error
             end;
         Result -> Result
@@ -31,15 +32,20 @@ check(QName) -> unless_taken(QName, fun() -> ok end).
 %% Whether another queue has this queue's internal name, as far as this node knows. Release 0.5 let that happen.
 is_shared(QName) -> rivals(QName) =/= [].
 
-%% Few names can be split so that they begin with another virtual host. Only those wait for the lock and the fence.
+%% Only a name that can be split so that it begins with another virtual host needs the lock and the fence. Clients that
+%% declare one queue together wait only until it is recorded.
 unless_taken(QName, Declare) ->
     case namesakes(QName) =:= [] orelse rabbit_amqqueue:exists(QName) of
         true -> Declare();
-        false -> locked(QName, fun() -> if_free(QName, Declare) end)
+        false ->
+            case locked(QName, fun() -> if_free(QName, Declare) end, 0) of
+                aborted -> timer:sleep(20 + rand:uniform(100)), unless_taken(QName, Declare);
+                Result -> Result
+            end
     end.
 
 if_free(QName, Declare) ->
-    case delayed_exchange_broker:fence(?TIMEOUT) =:= ok andalso rivals(QName) of
+    case delayed_exchange_broker:fence(?FENCE) =:= ok andalso rivals(QName) of
         [] -> Declare();
         [_ | _] -> {protocol_error, precondition_failed, ?TAKEN, ["a queue in another virtual host", internal(QName)]};
         false -> {protocol_error, internal_error, "the metadata store timed out; declare ~ts again", [rabbit_misc:rs(QName)]}
@@ -84,4 +90,4 @@ namesakes(QName) ->
 internal(#resource{virtual_host = <<"/">>, name = Name}) -> <<"%2F_", Name/binary>>;
 internal(#resource{virtual_host = VHost, name = Name}) -> <<VHost/binary, "_", Name/binary>>.
 
-locked(QName, Fun) -> global:trans({{?MODULE, internal(QName)}, self()}, Fun, [node() | nodes()]).
+locked(QName, Fun, Retries) -> global:trans({{?MODULE, internal(QName)}, self()}, Fun, [node() | nodes()], Retries).

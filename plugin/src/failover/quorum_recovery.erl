@@ -15,7 +15,7 @@
 start_replicas() ->
     plugin_parts:runs(?MODULE) andalso quorum_votes:prioritize(),
     Queues = [Queue || plugin_parts:runs(?MODULE), not rabbit:is_booted(),
-                       Queue <- rabbit_amqqueue:list_local_quorum_queues()],
+                       Queue <- rabbit_amqqueue:list_local_quorum_queues(), not quorum_names:is_shared(amqqueue:get_name(Queue))],
     Shares = maps:groups_from_list(fun(Queue) -> erlang:phash2(amqqueue:get_name(Queue), ?WORKERS) end, Queues),
     Workers = [spawn_monitor(fun() -> rabbit_quorum_queue:recover(<<>>, Share) end) || Share <- maps:values(Shares)],
     lists:foreach(fun({_, Monitor}) -> receive {'DOWN', Monitor, _, _, _} -> ok end end, Workers).

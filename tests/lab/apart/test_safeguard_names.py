@@ -122,6 +122,15 @@ def test_one_of_two_simultaneous_declarations_wins(brokers, shop):
             assert sorted(pool.map(wins, (1, 2), (shop, f"{shop}_eu"), (f"eu_{n}", f"{n}"))) == [False, True]
 
 
+def test_many_clients_can_declare_one_new_queue_together(brokers, shop):
+    def declared(number):
+        with brokers.channel(1 + number % 3, vhost=f"{shop}_eu") as channel:
+            return declare(channel, "orders").queue
+
+    with ThreadPoolExecutor(12) as pool:
+        assert list(pool.map(declared, range(12))) == ["orders"] * 12
+
+
 def test_a_delayed_exchange_keeps_its_queue(brokers, shop):
     with brokers.channel(vhost=f"{shop}_eu") as channel:
         channel.exchange_declare("later", **DELAYED)
