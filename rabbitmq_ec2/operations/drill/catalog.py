@@ -307,7 +307,7 @@ DRILLS: Sequence[Drill] = (
         "roll-busy",
         "the roll with 100 queues, at half of the measured capacity",
         f"{NOTHING_LOST}; goals: a drain takes at most twice an idle one, each leader moves once, "
-        "and confirms take at most 2 s longer",
+        "confirms take at most 2 s longer, no node is taken for lost, and no probe fails",
         roll_busy,
         expected_crashes=SLOW_REPLICA,
     ),

@@ -1,6 +1,7 @@
 """The steady traffic of a drill: one set of clients that knows every node's address, one behind the load balancer."""
 
 import json
+import secrets
 import subprocess
 import time
 from dataclasses import dataclass
@@ -23,8 +24,8 @@ UNSYNCED = "classic queues and streams"
 UNSYNCED_RATE = 10.0
 """Messages a second into each of its queues: enough to count, too few to slow down the recovery that is timed."""
 
-PREFIX = "drill."
-"""Of the clients' names, which are their queues' names too."""
+PREFIX = f"drill.{secrets.token_hex(4)}."
+"""Of the clients' names, which are their queues' names too. It is random, because the clients delete these queues."""
 
 CLIENTS = 2
 """Publishers per set, each with a consumer. One more publishes delayed messages."""

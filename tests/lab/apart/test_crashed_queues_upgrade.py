@@ -24,7 +24,7 @@ NEVER = 2**63 - 1
 TTL_POLICY = {"pattern": "^payments$", "priority": 100, "definition": {"message-ttl": NEVER}}
 """A restart hides the crash on a consumer's timeout for the first 30 minutes of a queue's life, but not this one."""
 CALLERS = (
-    Pattern("rabbit_channel", "case_clause"),
+    Pattern("rabbit_channel", r"case_clause.*?\[\{rabbit_channel,(handle_method|cancel_consumer),"),
     Pattern("rabbit_fifo_dlx_worker", r"exit: \{error,ra_command_failed\}", loops=True),
 )
 """The crashes of a crashed queue's channels and dead-letter workers."""

@@ -14,6 +14,7 @@ from rabbitmq_ec2.operations.clients.lab import Lab
 from rabbitmq_ec2.operations.drill.catalog import BY_NAME
 from rabbitmq_ec2.operations.drill.faults import Options, growth, loss
 from rabbitmq_ec2.operations.drill.faults.random_rounds import lose_during
+from rabbitmq_ec2.operations.drill.traffic import PREFIX
 from rabbitmq_ec2.operations.drill.watch_brokers import BrokerAnswer
 from rabbitmq_ec2.operations.errors import OperationError
 
@@ -207,7 +208,7 @@ def test_writes_that_cannot_grow_are_a_failure_and_the_throughput_comes_back(
 def test_the_queue_leader_that_is_lost_leads_queues_which_clients_use(cluster: Any) -> None:
     a, b, _ = cluster.names
     idle = [QuorumQueue(f"idle-{number}", "/", f"rabbit@{a}", (), ()) for number in range(5)]
-    used = [QuorumQueue(f"drill.address-{number}", "/", f"rabbit@{b}", (), ()) for number in (1, 2)]
+    used = [QuorumQueue(f"{PREFIX}address-{number}", "/", f"rabbit@{b}", (), ()) for number in (1, 2)]
     answers = {a: BrokerAnswer(a, "", queues=idle + used), b: BrokerAnswer(b, "", error="no answer")}
     cluster.now = lambda: SimpleNamespace(brokers=answers)
     BY_NAME["lose-queue-leader"].fault(cluster, Options())
