@@ -204,3 +204,24 @@ def test_a_queue_that_refused_to_begin_gets_its_messages_from_the_repetition(clu
     assert (restore("--yes").code, broker.depths()) == (4, {INVOICES: 2, OTHER: 2})
     broker.change = change
     assert (restore("--yes").code, broker.depths()) == (0, ALL)
+
+
+@pytest.mark.parametrize("release", ["0.5", "current"])
+def test_force_without_a_time_refills_no_queue_from_an_unfinished_recovery(cluster, restore, broker, at, release):
+    replace_cluster(cluster)
+    broker.full = {ORDERS}
+    assert restore("--yes").code == 4
+    broker.full = set()
+    if release == "0.5":
+        as_release_0_5(cluster, at)
+    lose_shop(cluster, broker, 3)
+    assert (restore(SHOP, "--force", "--yes").code, broker.depths()) == (4, {})
+
+
+def test_a_recovery_with_force_resumes(cluster, restore, broker, at):
+    replace_cluster(cluster)
+    broker.full = {ORDERS}
+    assert restore("--force", "--yes").code == 4
+    broker.full = set()
+    cluster.back_up()
+    assert (restore("--force", "--yes").code, broker.depths()) == (0, ALL)
