@@ -1,0 +1,149 @@
+"""The runbook's own commands separate queues that release 0.5 gave one internal name, and the brokers then upgrade."""
+
+import re
+import shlex
+import shutil
+import time
+
+import pytest
+
+from rabbitmq_ec2.cluster.commands import run
+from rabbitmq_ec2.cluster.queue_names import internal_name, shared_names
+from rabbitmq_ec2.node.packages.compile_plugin import NAME
+from rabbitmq_ec2.operations.clients.broker import broker_at
+from rabbitmq_ec2.operations.clients.deployment import Credentials
+from rabbitmq_ec2.operations.drill.crashes import Pattern
+from tests.lab.apart import brokers as plain
+from tests.releases import PROJECT, check_out
+
+pytestmark = [pytest.mark.lab, pytest.mark.drill]
+
+RELEASE = "9ba9afa"
+BODIES = [b"%d" % number for number in range(50)]
+OLDER, NEWER = "shop_eu", "shop"
+NODES = (1, 2, 3)
+
+OF_DELETED_FILES = (
+    Pattern("ra_(server|log|worker)|rabbit_vhost", "enoent|unwrap|missing_|reached_max_restart", loops=True),
+    Pattern("Error in process", "enoent|SHOP_E.*file already exists|simple_one_for_one.*ra_server_proc"),
+)
+"""A starting broker deletes the files of a shared replica that already runs."""
+
+
+def runbook():
+    section = (PROJECT / "docs/runbook.md").read_text().split("## Queues that share a name\n")[1].split("\n## ")[0]
+    return re.findall(r"^ +sudo rabbitmqctl (.*)$", section, re.MULTILINE)
+
+
+def rabbitmqctl(brokers, command, values, number=3):
+    filled = re.sub(r"\b[A-Z_]{5,}\b", lambda found: values[found[0]], command)
+    settings = [f"ERL_EPMD_PORT={brokers.port(plain.EPMD, 0)}", "HOME=/srv", "LC_ALL=C.UTF-8"]
+    program = ["/usr/lib/rabbitmq/bin/rabbitmqctl", "--erlang-cookie", "brokers", "-n", f"b{number}@localhost"]
+    return run(["chroot", str(brokers.root), "env", *settings, *program, *shlex.split(filled)], limit=120)
+
+
+def until(holds, what):
+    deadline = time.monotonic() + 120
+    while not holds():
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.5)
+
+
+def join(brokers, name):
+    with brokers.channel(3, vhost=OLDER) as channel:
+        channel.queue_declare(name, durable=True)
+    with brokers.channel(3, vhost=NEWER) as channel:
+        channel.queue_declare(f"eu_{name}", durable=True)
+        for body in BODIES:
+            channel.basic_publish("", f"eu_{name}", body)
+
+
+def restart(brokers, number):
+    brokers.kill(number)
+    brokers.start(number)
+    brokers.wait()
+    until(lambda: brokers.evaluate("rabbit:is_booted().", number) == "true", "the boot")
+
+
+def admit(brokers, vhost):
+    brokers.api("PUT", f"permissions/{vhost}/guest", dict.fromkeys(("configure", "write", "read"), ".*"))
+
+
+def count(brokers, vhost, queue):
+    if queue not in [one["name"] for one in brokers.api("GET", f"queues/{vhost}?disable_stats=true")]:
+        return None
+    with brokers.channel(3, vhost=vhost) as channel:
+        return channel.queue_declare(queue, passive=True).method.message_count
+
+
+def must(brokers, command, values, number=3):
+    result = rabbitmqctl(brokers, command, values, number)
+    assert result.ok, result.output
+
+
+def save_and_delete(brokers, name):
+    owner, shrink, add_vhost, shovel, stop, *delete = runbook()
+    saved = internal_name(OLDER, name)
+    values = {"INTERNAL_NAME": saved, "VHOST": NEWER, "QUEUE": f"eu_{name}", "OTHER_VHOST": OLDER, "OTHER_QUEUE": name}
+    answers = {number: rabbitmqctl(brokers, owner, values, number) for number in NODES}
+    # The third node never restarted, so it is the runbook's choice: it has the whole log and the longest uptime.
+    assert answers[3].ok, answers
+    assert f"'eu_{name}' in vhost '{NEWER}'" in answers[3].output
+    agree = len({answer.output for answer in answers.values()}) == 1
+    for command in (*([] if agree else [shrink]), add_vhost, shovel):
+        must(brokers, command, values)
+    admit(brokers, "rescue")
+    until(lambda: (count(brokers, "rescue", saved) or 0) >= len(BODIES), "the shovel")
+    for command in (stop, *delete):
+        must(brokers, command, values)
+
+
+def declare_and_return(brokers, name):
+    brokers.api("PUT", f"queues/{OLDER}/{name}", {"durable": True})
+    brokers.api("PUT", f"queues/{NEWER}/renamed-{name}", {"durable": True})
+    back = {"src-uri": "amqp:///rescue", "src-queue": internal_name(OLDER, name), "dest-uri": f"amqp:///{NEWER}"}
+    brokers.api("PUT", "parameters/shovel/rescue/save", {"value": back | {"dest-queue": f"renamed-{name}"}})
+    until(lambda: count(brokers, NEWER, f"renamed-{name}") >= len(BODIES), "the shovel back")
+    brokers.api("DELETE", "parameters/shovel/rescue/save")
+
+
+@pytest.mark.expects_crash(*OF_DELETED_FILES)
+def test_the_runbook_separates_pairs_after_up_to_two_restarts_and_the_cluster_upgrades(tmp_path, monkeypatch):
+    monkeypatch.setattr(plain, "PROJECT", check_out(RELEASE, tmp_path / "release"))
+    plugins = (NAME, "rabbitmq_shovel")
+    with plain.plain_brokers(plain.broker_image(), tmp_path / "brokers", 3, plugins=plugins, cluster=27) as brokers:
+        api = broker_at(f"http://127.0.0.1:{brokers.port(plain.API)}", Credentials("guest", "guest"))
+        for vhost in (OLDER, NEWER):
+            brokers.api("PUT", f"vhosts/{vhost}", {})
+            admit(brokers, vhost)
+        join(brokers, "twice")
+        restart(brokers, 1)
+        join(brokers, "once")
+        restart(brokers, 2)
+        join(brokers, "never")
+        names = ("never", "once", "twice")
+        for name, line in zip(names, shared_names(api.quorum_queues()), strict=True):
+            assert f"eu_{name} in shop and {name} in shop_eu share the internal name shop_eu_{name}," in line
+
+        for name in names:
+            save_and_delete(brokers, name)
+        for number in NODES:
+            restart(brokers, number)
+        for name in names:
+            declare_and_return(brokers, name)
+        assert shared_names(api.quorum_queues()) == []
+
+        monkeypatch.setattr(plain, "PROJECT", PROJECT)
+        plain.build_plugin(shutil.copytree(PROJECT / "plugin/src", brokers.root / "srv/current"), brokers.root)
+        for number in NODES:
+            restart(brokers, number)
+            until(lambda: states(api) == {("follower", "follower", "leader")}, "three working members of each queue")
+        for name in names:
+            assert count(brokers, OLDER, name) == 0
+            with brokers.channel(3, vhost=NEWER) as channel:
+                bodies = list(iter(lambda name=name: channel.basic_get(f"renamed-{name}", auto_ack=True)[2], None))
+            assert set(bodies) == set(BODIES)
+
+
+def states(api):
+    return {tuple(sorted(one["Raft State"] for one in members)) for members in api.quorum_statuses().values()}
