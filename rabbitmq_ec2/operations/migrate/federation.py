@@ -11,7 +11,7 @@ replace them.
 
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from rabbitmq_ec2.cluster.broker import quoted
@@ -59,10 +59,8 @@ class Federation:
 
     def off(self) -> None:
         """End all links and remove what they needed, on both sides. Raises OperationError while anything is left."""
-        cluster, policies = str(self._target.broker.get("cluster-name", dict)["name"]), self._target.ours("policies")
-        # An operator's own link to the target has a queue of the same form, which may hold the only copy of messages.
-        exchanges = {*self.wanted(), *((item["vhost"], item["name"].removeprefix(PREFIX)) for item in policies)}
-        ours = {(vhost, _queue(name, cluster) + end) for vhost, name in exchanges for end in ("", " A", " B")}
+        policies = self._target.ours("policies")
+        federated = [(item["vhost"], item["name"].removeprefix(PREFIX)) for item in policies]
         for item in policies:
             remove(self._target.broker, f"policies/{quoted(item['vhost'])}/{quoted(item['name'])}")
         # Links end with their policy, and take their queues on the source with them. An upstream removed first would
@@ -75,25 +73,22 @@ class Federation:
         for name in self._source.users():
             if name.startswith("federation "):
                 self._source.dismiss(name)
-        consumed = self._consumed()
-        for vhost, name, kind in self._internal():
-            if (vhost, name) in ours and (vhost, re.sub(" [AB]$", "", name)) not in consumed:
-                remove(self._source.broker, f"{kind}/{quoted(vhost)}/{quoted(name)}")
+        for vhost, name, kind in self._abandoned(federated):
+            remove(self._source.broker, f"{kind}/{quoted(vhost)}/{quoted(name)}")
         if left := self.left():
-            raise OperationError(
-                f"federation left something: {', '.join(left)}",
-                "Run `federate off` again. What remains may belong to another link: delete it once nothing needs it.",
-            )
+            raise OperationError(f"federation left something: {', '.join(left)}", "Run `federate off` again.")
+        for vhost, name, _ in self._internal():
+            self._say(f"kept {name} in {vhost} on the source, because it may belong to another link")
         self._say("no link is left; federation is removed from both clusters")
 
     def left(self) -> list[str]:
-        """Everything of federation that is there, on both sides."""
+        """Everything of this migration's federation that is there, on both sides."""
         return [
             *(f"policy {item['name']}" for item in self._target.ours("policies")),
             *(f"upstream {item['name']}" for item in self._upstreams()),
             *self._links(),
             *(f"user {PREFIX}{name}" for name in self._source.users() if name.startswith("federation ")),
-            *(n for _, n, _ in self._internal()),
+            *(n for _, n, _ in self._abandoned()),
         ]
 
     def wanted(self) -> list[Place]:
@@ -185,6 +180,18 @@ class Federation:
 
     def _upstreams(self) -> list[dict[str, Any]]:
         return self._target.ours("parameters", "federation-upstream")
+
+    def _abandoned(self, federated: Sequence[Place] = ()) -> list[tuple[str, str, str]]:
+        """Those of `_internal` that are of the sheet's exchanges or of `federated`, and that no link consumes.
+
+        An operator's own link to the target has a queue of the same form, which may hold the only copy of messages.
+        """
+        if not (found := self._internal()):
+            return []
+        cluster = str(self._target.broker.get("cluster-name", dict)["name"])
+        idle = {(vhost, _queue(name, cluster)) for vhost, name in (*self.wanted(), *federated)} - self._consumed()
+        ours = {(vhost, queue + end) for vhost, queue in idle for end in ("", " A", " B")}
+        return [item for item in found if item[:2] in ours]
 
     def _internal(self) -> list[tuple[str, str, str]]:
         """What links keep on the source: virtual host, name, kind."""

@@ -19,6 +19,9 @@ HTTPS = Egress(cidr="0.0.0.0/0", port=443)
 LIMIT_SECONDS = 20.0
 """A shovel that was refused tries again after 2 s."""
 
+EXPIRES_MS = 600_000
+"""RabbitMQ deletes the queues of a trial that was killed."""
+
 
 def reachable(case: Case) -> Iterator[Finding]:
     """Address, name, firewall, TLS and permissions at once, from where they matter."""
@@ -68,7 +71,7 @@ def _try(sides: Sides, vhost: str) -> str:
         return f"not tried, because it has no virtual host {vhost} yet (`migrate topology`)"
     try:
         for side in (sides.source, sides.target):
-            side.broker.change("PUT", f"queues/{place}", {"durable": True, "arguments": {}})
+            side.broker.change("PUT", f"queues/{place}", {"durable": True, "arguments": {"x-expires": EXPIRES_MS}})
         sides.source.broker.change("POST", f"exchanges/{quoted(vhost)}/amq.default/publish", body)
         shovels.create(trial)
         deadline = time.monotonic() + LIMIT_SECONDS

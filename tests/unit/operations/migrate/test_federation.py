@@ -8,7 +8,7 @@ from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.migrate import federation
 from rabbitmq_ec2.operations.migrate.federation import PLUGIN, PLUGIN_TYPE, Federation
 from rabbitmq_ec2.operations.migrate.migration_file import Cluster, Migration, Service
-from rabbitmq_ec2.operations.migrate.sides import Sides
+from rabbitmq_ec2.operations.migrate.sides import Sides, remove
 from tests.unit.operations.migrate.fake_side import FakeApi, consumer
 
 QUEUE = "federation: orders -> new"
@@ -87,11 +87,17 @@ def test_the_plugin_is_asked_for_before_anything_is_made() -> None:
 
 
 @pytest.mark.parametrize("is_consumed", [False, True])
-def test_off_deletes_no_queue_of_another_link(is_consumed: bool) -> None:
+def test_off_deletes_no_queue_of_another_link(is_consumed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     pair = Pair()
     others = [("/", "federation: gossip -> new"), ("other", QUEUE), ("/", "federation: orders -> third")]
-    pair.source.lists["queues"] = [{"vhost": vhost, "name": name} for vhost, name in [("/", QUEUE), *others]]
+    queues = pair.source.lists["queues"] = [{"vhost": vhost, "name": name} for vhost, name in [("/", QUEUE), *others]]
+    monkeypatch.setattr(federation, "remove", lambda *call: (remove(*call), queues.pop(0)))
+    said: list[str] = []
+    monkeypatch.setattr(pair.federation, "_say", said.append)
     pair.source.lists["consumers"] = [consumer(QUEUE)] if is_consumed else []
-    with pytest.raises(OperationError, match="federation: gossip -> new"):
+    assert pair.federation.left() == ([] if is_consumed else [QUEUE])
+    for _ in range(2):
         pair.federation.off()
+    assert pair.federation.left() == []
+    assert any("kept federation: gossip -> new in /" in line for line in said)
     assert pair.source.calls == ([] if is_consumed else [("DELETE", f"queues///{QUEUE}", None)])

@@ -53,3 +53,5 @@ def test_a_trial_deletes_only_a_queue_of_its_own(monkeypatch):
     first, second = (path for method, path in queues if method == "PUT")
     assert first != second
     assert [path for method, path in queues if method == "DELETE"] == [first, second]
+    bodies = [body for method, path, body in source.calls + target.calls if (method, path) == ("PUT", first)]
+    assert [body["arguments"] for body in bodies] == [{"x-expires": 600_000}] * 2
