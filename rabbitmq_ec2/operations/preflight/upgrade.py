@@ -11,7 +11,7 @@ from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import OperationError
-from rabbitmq_ec2.operations.preflight.finding import Finding, fault, unknown
+from rabbitmq_ec2.operations.preflight.finding import Finding, fault, note
 from rabbitmq_ec2.operations.preflight.target import Target
 
 
@@ -40,7 +40,7 @@ def _shared_names(deployment: Deployment) -> Iterator[Finding]:
             yield fault(line, where, "Separate the queues as the runbook describes. That needs no deployment.")
     except (Unreachable, OperationError) as error:
         remedy = "Run `rabbitmq-ec2 status` where the management API is reachable."
-        yield unknown(f"cannot check for queues that share an internal name: {error}", where, remedy)
+        yield note(f"cannot check for queues that share an internal name: {error}", where, remedy)
 
 
 def _running(deployment: Deployment) -> Sequence[Mapping[str, str]]:
