@@ -18,7 +18,12 @@ from tests.lab.clients.applications import HERE, JARS, NODE
 from tests.lab.clients.test_clients import secret, within
 from tests.lab.deployed import PROJECT, wait_until_ready
 
-pytestmark = [pytest.mark.lab, pytest.mark.drill]
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.drill,
+    # RabbitMQ 4.3 ends a STOMP connection in this way when a full queue refuses its message.
+    pytest.mark.expects_crash(process="rabbit_stomp_reader", reason="function_clause.*'basic.nack'"),
+]
 
 COMMANDS = {
     **{
