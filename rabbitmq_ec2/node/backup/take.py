@@ -96,7 +96,8 @@ def _take(host: Host, kind: str, last: State, saved: str, progress: Callable[[in
     log.info("backup of %s saved, as of %s", kind, started)
     if state.missing:
         log.warning("backup of %s is incomplete: %s", kind, state.problem)
-    if state.missing and lacks_node:
+    is_catching_up = not last.missing and any("replica_is_behind" in one.reason for one in manifest.findings)
+    if state.missing and (lacks_node or is_catching_up):
         until = last.excused_until if last.missing else (parse_stamp(started) + REPEAT_WITHIN).isoformat()
         return replace(state, repeat=True, excused_until=until)
     return state

@@ -250,6 +250,24 @@ def test_a_replacement_does_not_clear_the_alarm_about_a_crashed_queue(cluster):
     assert (taken, raised) == ([60, 120, 128], list(range(60, 140)))
 
 
+def test_a_backup_just_after_a_nodes_return_is_repeated_once_its_replicas_have_caught_up(cluster):
+    finding = {"kind": "messages", "vhost": "shop", "name": "work", "reason": "{replica_is_behind,[]}"}
+    since, complete = cluster.back_up(MESSAGES).good_at, cluster.response
+    task, raised = BackUpMessages(cluster.host), []
+    for minute in range(1, 70):
+        cluster.response = frame(b"F", json.dumps(finding).encode()) * (minute == 60) + complete
+        cluster.clock.sleep(60)
+        task()
+        raised += [minute] * bool(backup_overdue(cluster.host, since)["BackupIncomplete"])
+    assert (raised, cluster.backups()[0].is_partial) == ([], False)
+
+
+def test_a_replica_that_stays_behind_raises_the_alarm_after_one_repetition(cluster):
+    finding = {"kind": "messages", "vhost": "shop", "name": "work", "reason": "{replica_is_behind,[]}"}
+    cluster.response = frame(b"F", json.dumps(finding).encode()) + cluster.response
+    assert [cluster.back_up(MESSAGES).repeat for _ in range(2)] == [True, False]
+
+
 def test_a_backup_that_lacks_nothing_is_not_repeated(cluster):
     cluster.running["a"] = False
     assert not cluster.back_up(MESSAGES).repeat
