@@ -134,7 +134,7 @@ def restore(
         bool,
         typer.Option(
             "--force",
-            help="Include deleted users and shovels, and another cluster's messages even if this one is not new.",
+            help="Include deleted users and shovels, and messages if --at selects another cluster's backup.",
         ),
     ] = False,
     yes: Yes = False,

@@ -149,8 +149,8 @@ def _add_messages(plan: Plan, catalog: Catalog, target: Target, request: Request
         return
     _require_compatible(backup, target, messages=True)
     running = not is_recovery or bool(scope.queues or scope.into) or request.attempt > 1
-    # Without --at, an unfinished recovery may have chosen the backup, so --force does not ask for its messages.
-    is_forced = target.force and bool(at or not target.unfinished(scope.vhost))
+    # Without --at, a recovery may have chosen the backup, so --force does not ask for its messages.
+    is_forced = target.force and bool(at or not (is_recovery or target.unfinished(scope.vhost)))
     plan.replay = replay = Replay(backup, scope, request.messages or is_forced, running, request.attempt)
     if backup.is_partial:
         replay.complete = next((one for one in _message_backups(catalog, backup) if not one.is_partial), None)

@@ -225,3 +225,10 @@ def test_a_recovery_with_force_resumes(cluster, restore, broker, at):
     broker.full = set()
     cluster.back_up()
     assert (restore("--force", "--yes").code, broker.depths()) == (0, ALL)
+
+
+def test_force_without_a_time_refills_no_virtual_host_whose_recovery_has_finished(cluster, restore, broker, at):
+    replace_cluster(cluster)
+    assert restore(SHOP, "--yes").code == 0
+    lose_shop(cluster, broker, 3)
+    assert (restore("--force", "--yes").code, broker.depths()) == (0, {OTHER: 2})
