@@ -1,5 +1,6 @@
 """The runbook's own commands separate queues that release 0.5 gave one internal name, and the brokers then upgrade."""
 
+import itertools
 import re
 import shlex
 import shutil
@@ -22,6 +23,7 @@ RELEASE = "9ba9afa"
 BODIES = [b"%d" % number for number in range(50)]
 OLDER, NEWER = "shop_eu", "shop"
 NODES = (1, 2, 3)
+LATE = b"late"
 
 OF_DELETED_FILES = (
     Pattern("ra_(server|log|worker)|rabbit_vhost", "enoent|unwrap|missing_|reached_max_restart", loops=True),
@@ -81,8 +83,18 @@ def must(brokers, command, values, number=3):
     assert result.ok, result.output
 
 
+def divert(brokers, name, numbers):
+    """The temporary queues of a pair, by virtual host. Each gets a message that arrives during the work."""
+    temporary = {vhost: f"rescue-{next(numbers)}" for vhost in (OLDER, NEWER)}
+    for vhost, queue in temporary.items():
+        with brokers.channel(3, vhost=vhost) as channel:
+            channel.queue_declare(queue, durable=True)
+            channel.basic_publish("", queue, LATE + name.encode())
+    return temporary
+
+
 def save_and_delete(brokers, name):
-    owner, shrink, add_vhost, shovel, stop, *delete = runbook()
+    owner, shrink, add_vhost, shovel, stop, *delete, _ = runbook()
     saved = internal_name(OLDER, name)
     values = {"INTERNAL_NAME": saved, "VHOST": NEWER, "QUEUE": f"eu_{name}", "OTHER_VHOST": OLDER, "OTHER_QUEUE": name}
     answers = {number: rabbitmqctl(brokers, owner, values, number) for number in NODES}
@@ -98,13 +110,27 @@ def save_and_delete(brokers, name):
         must(brokers, command, values)
 
 
-def declare_and_return(brokers, name):
-    brokers.api("PUT", f"queues/{OLDER}/{name}", {"durable": True})
-    brokers.api("PUT", f"queues/{NEWER}/renamed-{name}", {"durable": True})
-    back = {"src-uri": "amqp:///rescue", "src-queue": internal_name(OLDER, name), "dest-uri": f"amqp:///{NEWER}"}
-    brokers.api("PUT", "parameters/shovel/rescue/save", {"value": back | {"dest-queue": f"renamed-{name}"}})
-    until(lambda: count(brokers, NEWER, f"renamed-{name}") >= len(BODIES), "the shovel back")
-    brokers.api("DELETE", "parameters/shovel/rescue/save")
+def move(brokers, source, destination):
+    *_, stop, _, _, shovel = runbook()
+    values = dict(zip(("FROM_VHOST", "FROM_QUEUE", "VHOST", "NEW_QUEUE"), (*source, *destination), strict=True))
+    total = count(brokers, *source) + count(brokers, *destination)
+    must(brokers, shovel, values)
+    until(lambda: count(brokers, *destination) >= total, "the shovel back")
+    must(brokers, stop, values)
+
+
+def declare_and_return(brokers, name, temporary):
+    queues = {OLDER: name, NEWER: f"renamed-{name}"}
+    for vhost, queue in queues.items():
+        brokers.api("PUT", f"queues/{vhost}/{queue}", {"durable": True})
+    move(brokers, ("rescue", internal_name(OLDER, name)), (NEWER, queues[NEWER]))
+    for vhost, queue in queues.items():
+        move(brokers, (vhost, temporary[vhost]), (vhost, queue))
+
+
+def bodies(brokers, vhost, queue):
+    with brokers.channel(3, vhost=vhost) as channel:
+        return set(iter(lambda: channel.basic_get(queue, auto_ack=True)[2], None))
 
 
 @pytest.mark.expects_crash(*OF_DELETED_FILES)
@@ -125,12 +151,14 @@ def test_the_runbook_separates_pairs_after_up_to_two_restarts_and_the_cluster_up
         for name, line in zip(names, shared_names(api.quorum_queues()), strict=True):
             assert f"eu_{name} in shop and {name} in shop_eu share the internal name shop_eu_{name}," in line
 
+        numbers = itertools.count(1)
+        temporary = {name: divert(brokers, name, numbers) for name in names}
         for name in names:
             save_and_delete(brokers, name)
         for number in NODES:
             restart(brokers, number)
         for name in names:
-            declare_and_return(brokers, name)
+            declare_and_return(brokers, name, temporary[name])
         assert shared_names(api.quorum_queues()) == []
 
         monkeypatch.setattr(plain, "PROJECT", PROJECT)
@@ -139,10 +167,9 @@ def test_the_runbook_separates_pairs_after_up_to_two_restarts_and_the_cluster_up
             restart(brokers, number)
             until(lambda: states(api) == {("follower", "follower", "leader")}, "three working members of each queue")
         for name in names:
-            assert count(brokers, OLDER, name) == 0
-            with brokers.channel(3, vhost=NEWER) as channel:
-                bodies = list(iter(lambda name=name: channel.basic_get(f"renamed-{name}", auto_ack=True)[2], None))
-            assert set(bodies) == set(BODIES)
+            late = LATE + name.encode()
+            assert bodies(brokers, OLDER, name) == {late}
+            assert bodies(brokers, NEWER, f"renamed-{name}") == {*BODIES, late}
 
 
 def states(api):
