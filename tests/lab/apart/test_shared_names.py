@@ -112,7 +112,7 @@ def save_and_delete(brokers, name):
 
 def move(brokers, source, destination):
     *_, stop, _, _, shovel = runbook()
-    values = dict(zip(("FROM_VHOST", "FROM_QUEUE", "VHOST", "NEW_QUEUE"), (*source, *destination), strict=True))
+    values = dict(zip(("FROM_VHOST", "FROM_QUEUE", "TO_VHOST", "TO_QUEUE"), (*source, *destination), strict=True))
     total = count(brokers, *source) + count(brokers, *destination)
     must(brokers, shovel, values)
     until(lambda: count(brokers, *destination) >= total, "the shovel back")
