@@ -101,7 +101,8 @@ class _Start:
         """None once the broker serves."""
         serves = self._broker.serves(self._boot.host.cluster.health_check_path)
         save_feature_flags(self._boot.host)  # during the start too, which writes them first
-        if serves:
+        # Before 4.1.1 the health check is the UI's page, which is up before the broker has imported its users.
+        if serves and self._services.state(RABBITMQ) == "active":
             return None
         restarts = self._services.restarts(RABBITMQ) - self._before
         if restarts >= BLAME_AFTER_RESTARTS and restarts != self._blamed:

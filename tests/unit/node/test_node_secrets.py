@@ -8,6 +8,7 @@ import pytest
 from rabbitmq_ec2.cluster.consul import gossip_config
 from rabbitmq_ec2.cluster.errors import Refusal
 from rabbitmq_ec2.node.credentials import logins
+from rabbitmq_ec2.node.machine.services import RABBITMQ
 from rabbitmq_ec2.node.steps.consul import consul
 from rabbitmq_ec2.node.steps.rabbitmq import rabbitmq
 from rabbitmq_ec2.node.steps.secrets import secrets
@@ -95,6 +96,23 @@ def test_a_broker_that_is_restarted_later_imports_no_old_password(world: World) 
     assert (left["users"], left["vhosts"]) == ([], imported[0]["vhosts"])
     rabbitmq(context)  # the boot is tried again while the broker runs
     assert json.loads(definitions.read_text()) == left
+
+
+def test_the_users_stay_in_the_file_until_a_broker_whose_page_is_up_has_imported_them(world: World) -> None:
+    world.cluster_runs(*cluster_of("local").node_names)
+    world.loopback.on("GET /v1/status/leader", "10.77.1.5:8300")
+    context, systemd, imported = world.boot(), world.systemd, []
+    services, sleep = context.host.services, world.clock.sleep
+
+    def finish_starting(seconds: float) -> None:
+        if systemd.states.get(RABBITMQ) == "activating":
+            imported.extend(json.loads((world.paths.rabbitmq_etc / "definitions.json").read_text())["users"])
+            systemd.states[RABBITMQ] = "active"
+        sleep(seconds)
+
+    services.start, world.clock.sleep = lambda unit: systemd.states.update({unit: "activating"}), finish_starting
+    rabbitmq(context)
+    assert [user["name"] for user in imported] == ["administrator", "monitoring"]
 
 
 def test_printing_credentials_shows_no_secret() -> None:
