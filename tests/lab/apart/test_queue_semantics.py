@@ -420,6 +420,7 @@ def test_the_cap_refuses_new_delayed_messages_and_drops_no_confirmed_one(channel
     while send(channel, name, 1, "amq.direct", headers={"x-delay": 6000}, expiration="3000"):
         confirmed += 1
         assert confirmed < 1000
+        time.sleep(0.01)  # the worker holds new messages for a second, in which they do not count
     assert send(channel, name, 1, name) == 1  # without a delay
     deliveries = channel.consume(name, auto_ack=True, inactivity_timeout=15)
     assert all(next(deliveries)[0] for _ in range(confirmed + 1))
