@@ -5,6 +5,7 @@ import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
+from itertools import islice
 
 import pika
 import pytest
@@ -14,6 +15,7 @@ from rabbitmq_ec2.cluster import loopback
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import Declarations
+from rabbitmq_ec2.cluster.limits import ABOVE_TEAMS
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
 from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
@@ -80,8 +82,8 @@ def eventually(holds, seconds=40):
         time.sleep(0.1)
 
 
-def set_policy(broker, queue, definition, kind="policies"):
-    policy = {"pattern": f"^{queue}$", "apply-to": "quorum_queues", "priority": 2, "definition": definition}
+def set_policy(broker, queue, definition, kind="policies", priority=2):
+    policy = {"pattern": f"^{queue}$", "apply-to": "quorum_queues", "priority": priority, "definition": definition}
     broker.api("PUT", f"{kind}/%2F/{queue}", policy)
 
 
@@ -414,17 +416,38 @@ def delayed(channel, name):
 
 
 def test_the_cap_refuses_new_delayed_messages_and_drops_no_confirmed_one(channel, name, delayed):
-    """The hardest case: messages with a TTL from another exchange, which the worker must copy within the full queue."""
     channel.exchange_bind(name, "amq.direct", name)
     confirmed = send(channel, name, 30, name, headers={"x-delay": 6000})
+    deadline = time.monotonic() + 10  # the worker holds new messages for a second, in which they do not count
     while send(channel, name, 1, "amq.direct", headers={"x-delay": 6000}, expiration="3000"):
         confirmed += 1
-        assert confirmed < 1000
-        time.sleep(0.01)  # the worker holds new messages for a second, in which they do not count
+        assert time.monotonic() < deadline, "the cap refused nothing"
     assert send(channel, name, 1, name) == 1  # without a delay
     deliveries = channel.consume(name, auto_ack=True, inactivity_timeout=15)
     assert all(next(deliveries)[0] for _ in range(confirmed + 1))
     assert send(channel, name, 1, name, headers={"x-delay": 1}) == 1
+
+
+def tell_workers(broker, action):
+    workers = "P <- processes(), {delayed_exchange_worker, init, 1} <- [proc_lib:translate_initial_call(P)]"
+    assert broker.evaluate(f"lists:usort([sys:{action}(P) || {workers}]).") == "[ok]"
+
+
+def test_a_confirmed_message_with_a_ttl_survives_a_cap_that_is_reached_before_its_copy(broker, channel, name, delayed):
+    """The worker replaces a message from another exchange with a copy whose TTL is paused, within the full queue."""
+    channel.exchange_bind(name, "amq.direct", name)
+    for_an_hour = partial(send, channel, name, exchange=name, headers={"x-delay": 3_600_000})
+    assert for_an_hour(10) == 10
+    eventually(lambda: broker.api("GET", f"queues/%2F/{delayed}").get("messages_delayed") == 10)
+    tell_workers(broker, "suspend")
+    try:
+        assert send(channel, name, 5, "amq.direct", headers={"x-delay": 12_000}, expiration="3000") == 5
+        set_policy(broker, delayed, {"max-length": 5}, "operator-policies", ABOVE_TEAMS + 1)
+        eventually(lambda: not for_an_hour())
+    finally:
+        tell_workers(broker, "resume")
+    deliveries = channel.consume(name, auto_ack=True, inactivity_timeout=15)
+    assert {body for _, _, body in islice(deliveries, 5)} == {b"0", b"1", b"2", b"3", b"4"}
 
 
 def test_long_delays_are_kept(channel, name, delayed):
