@@ -25,8 +25,8 @@ def result_table(results: Sequence[Result]) -> Table:
     """One row per drill, for the terminal."""
     shown = plain_table(*(Column(name, no_wrap=name == "Drill") for name in COLUMNS))
     for result in results:
-        *cells, seen = _cells(result)
-        shown.add_row(*cells, Text(seen, "bold red" if result.failures else "green"))
+        seen = Text().append(_outcome(result), "bold red" if result.failures else "green").append(_details(result))
+        shown.add_row(*_cells(result)[:-1], seen)
     return shown
 
 
@@ -40,12 +40,22 @@ def page(cluster: str, results: Sequence[Result]) -> str:
     """The same table and every drill's timeline, as one HTML document."""
     passed = sum(not result.failures for result in results)
     heading = {"title": f"Drills of {cluster}", "summary": f"{passed} of {len(results)} as expected."}
-    return render("drills", **heading, results=results, columns=COLUMNS, cells=_cells, seconds=_seconds)
+    texts = {"cells": _cells, "outcome": _outcome, "details": _details, "seconds": _seconds}
+    return render("drills", **heading, results=results, columns=COLUMNS, **texts)
+
+
+def _outcome(result: Result) -> str:
+    return "; ".join(result.failures) or "as expected"
+
+
+def _details(result: Result) -> str:
+    """Goals and figures. They follow the outcome without its color, because a drill that passes can miss a goal."""
+    figures = [f"{name.replace('_', ' ')}: {value:g}" for name, value in result.figures.items()]
+    goals = [f"goal {'met' if is_met else 'missed'}: {goal}" for goal, is_met in result.goals.items()]
+    return "".join(f"; {detail}" for detail in (*goals, *figures))
 
 
 def _cells(result: Result) -> list[str]:
-    figures = [f"{name.replace('_', ' ')}: {value:g}" for name, value in result.figures.items()]
-    goals = [f"goal {'met' if is_met else 'missed'}: {goal}" for goal, is_met in result.goals.items()]
     after = f", replaced after {result.options.replace_after:.0f} s" if result.options.replace_after else ""
     return [
         result.drill.name,
@@ -56,7 +66,7 @@ def _cells(result: Result) -> list[str]:
         _seconds(result.gap(BALANCED), "-"),
         _lost(result),
         ", ".join(f"{name} after {seconds:.0f} s" for name, seconds in result.alarms.items()) or "none",
-        "; ".join([*(result.failures or ["as expected"]), *goals, *figures]),
+        _outcome(result) + _details(result),
     ]
 
 

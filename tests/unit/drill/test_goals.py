@@ -9,7 +9,7 @@ import pytest
 
 from rabbitmq_ec2.operations.drill import delayed_load
 from rabbitmq_ec2.operations.drill.faults import Options, busy_roll, delayed_backlog
-from rabbitmq_ec2.operations.drill.report import markdown
+from rabbitmq_ec2.operations.drill.report import markdown, page, result_table
 from rabbitmq_ec2.operations.errors import OperationError
 from tests.unit.drill.test_report import result
 
@@ -59,6 +59,14 @@ def test_a_slow_roll_passes_and_its_report_shows_each_goal(cluster, slow_roll):
     assert "as expected; goal missed: a drain takes at most 2 times an idle one; goal met: " in markdown([outcome])
     report = json.loads(json.dumps(outcome.as_dict()))
     assert (report["passed"], list(report["goals"].values())) == (True, [False, True, False, True])
+
+
+def test_a_missed_goal_does_not_have_the_color_of_a_pass():
+    outcome = result()
+    outcome.goals = {"fast": False}
+    assert page("q", [outcome]).count('<span class="passed">as expected</span>; goal missed: fast') == 2
+    (cell,) = result_table([outcome]).columns[-1].cells
+    assert cell.markup == "[green]as expected[/green]; goal missed: fast"
 
 
 def test_a_saturated_roll_fails_if_a_probe_does(cluster, slow_roll):
