@@ -37,7 +37,7 @@ def _shared_names(deployment: Deployment) -> Iterator[Finding]:
     where = deployment.environment.cluster_name
     try:
         for line in shared_names(broker_of(deployment).quorum_queues()):
-            yield fault(line, where, "Separate the queues as the runbook describes. That needs no deployment.")
+            yield fault(line, where, "Separate the queues as the runbook describes.")
     except (Unreachable, OperationError) as error:
         remedy = "Run `rabbitmq-ec2 status` where the management API is reachable."
         yield note(f"cannot check for queues that share an internal name: {error}", where, remedy)
