@@ -135,7 +135,7 @@ a_guard_passes_on_results_that_it_does_not_know_test_() ->
               {safeguard_messages, basic_get, [a, b, c, d, e]}, {safeguard_messages, build_simple_method_frame, [1, other]},
               {safeguard_priorities, deliver, [other, msg, #{}, state]}, {safeguard_priorities, deliver, [[other], msg, #{}, state]},
               {safeguard_redeliveries, handle_event, [q, event, state]}, {safeguard_supervisors, child_spec, [v]},
-              {safeguard_replicas, maybe_add_member, [other, a, b, c]},
+              {safeguard_replicas, maybe_add_member, [other, a, b, c]}, {safeguard_registration, register_name, [#{}, a, b, c, d, e]},
               {safeguard_stomp, handle_info, [{shutdown, other}, state]}, {safeguard_timers, apply, [a, b, c, d]},
               {safeguard_values, consume, [q, #{args => #{}}, state]},
               {safeguard_values, settle, [q, {modify, a, b, other}, tag, [], state]}, {quorum_votes, handle_batch, [other, state]}],
@@ -150,7 +150,7 @@ a_guard_passes_on_errors_that_it_does_not_know_test_() ->
 
 original(Arity, Do) ->
     element(Arity, {fun(_) -> Do() end, fun(_, _) -> Do() end, fun(_, _, _) -> Do() end, fun(_, _, _, _) -> Do() end,
-                    fun(_, _, _, _, _) -> Do() end}).
+                    fun(_, _, _, _, _) -> Do() end, fun(_, _, _, _, _, _) -> Do() end}).
 
 reconciliation_gets_one_trigger_for_each_run_and_every_other_message_test() ->
     Trigger = {membership_reconciliation_trigger, policy_set},
