@@ -186,10 +186,15 @@ def test_a_candidate_that_outruns_its_voters_gives_way_and_returns(brokers):
     try:
         brokers.evaluate("ok = ra:transfer_leadership({'%2F_outrun', node()}, {'%2F_outrun', b3@localhost}).")
         eventually(lambda: "noproc" in states(), 40)
-        eventually(lambda: sorted(states()) == ["follower", "follower", "leader"], 120)
+        # Whether it returns in time to decide an election among voters this slow depends on Ra's random timeouts.
+        brokers.evaluate("sys:suspend(quorum_repair).", 3)
+        assert brokers.evaluate("whereis('%2F_outrun').", 3) == "undefined"
+        eventually(lambda: {"candidate", "leader"} & set(states()), 120)
     finally:
         for number in (1, 2):
             brokers.evaluate("slow_votes ! stop.", number)
+        brokers.evaluate("sys:resume(quorum_repair).", 3)
+    eventually(lambda: sorted(states()) == ["follower", "follower", "leader"], 120)
     brokers.api("DELETE", "queues/%2F/outrun")
 
 
