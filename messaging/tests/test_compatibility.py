@@ -48,6 +48,7 @@ ACCEPTED = {
     "763b4b4": set(),
     "b0769b4": set(),
     "9ba9afa": set(),
+    "4caf491": set(),
 }
 
 
