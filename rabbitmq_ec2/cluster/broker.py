@@ -57,9 +57,13 @@ class Broker:
 
     def optional_list(self, path: str) -> list[dict[str, Any]]:
         """The list at `/api/<path>`; empty if there is no such path."""
+        return self.list_if_offered(path) or []
+
+    def list_if_offered(self, path: str) -> list[dict[str, Any]] | None:
+        """The list at `/api/<path>`; None if there is no such path."""
         answer = self._read(path)
         if answer.status == 404:
-            return []
+            return None
         if answer.status != 200 or not isinstance(answer.body, list):
             raise _failure("GET", path, answer)
         return list(without_probe(path, answer.body))

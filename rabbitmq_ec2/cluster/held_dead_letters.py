@@ -1,0 +1,141 @@
+"""Dead letters that a quorum queue holds until their target confirms them, and the policy changes that delete them.
+
+RabbitMQ clears them when a queue leaves at-least-once dead-lettering (`switch_from` in rabbit_fifo.erl).
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from rabbitmq_ec2.cluster.broker import Broker, quoted
+from rabbitmq_ec2.cluster.errors import Rejected
+from rabbitmq_ec2.cluster.health import named
+from rabbitmq_ec2.cluster.limits import DISCARD, FILTER, NOT_OF_QUORUM_QUEUES, Policy
+
+RUNBOOK = "docs/runbook.md#stuck-dead-letters"
+
+KINDS = ("policies", "operator-policies")
+
+STUCK_SECONDS = 20
+"""A dead letter that has waited this long has also failed its first retry, which comes after 15 s."""
+
+POLLS, POLL_SECONDS = 40, 0.25
+"""How long a policy change waits for dead letters that are passing through."""
+
+
+class Change(NamedTuple):
+    """A policy of one of KINDS that is to be set, or deleted if `policy` is None."""
+
+    kind: str
+    name: str
+    policy: Policy | None
+
+
+class Held(NamedTuple):
+    """The dead letters of one queue (plugin/src/held_dead_letters_api.erl)."""
+
+    vhost: str
+    name: str
+    messages: int | None
+    """None if the queue does not answer."""
+    seconds: int | None = None
+    """How long the oldest has been offered to its target. None if nothing is known to forward them."""
+    sent: bool = False
+    """Whether all of them have just been sent, and only await their confirms."""
+
+    def has_waited(self, seconds: int) -> bool:
+        return bool(self.messages) and (self.seconds is None or self.seconds >= seconds)
+
+
+def held_dead_letters(broker: Broker, vhost: str | None = None) -> list[Held] | None:
+    """The queues that hold any. None without the plugin of 0.7 or later. Raises Unreachable."""
+    items = broker.list_if_offered("held-dead-letters" + ("" if vhost is None else f"/{quoted(vhost)}"))
+    return None if items is None else [Held(*(item[field] for field in Held._fields)) for item in items]
+
+
+def require_kept(broker: Broker, vhost: str, changes: Sequence[Change]) -> None:
+    """Raises Rejected if one of these changes, applied in this order, would delete dead letters that a queue holds."""
+    held = _waiting(broker, vhost) if changes else {}
+    causes = _causes(broker, vhost, held, changes) if held else {}
+    held = {name: held[name] for name in causes}
+    for _ in range(POLLS):
+        if not held or any((one.seconds or 0) >= STUCK_SECONDS for one in held.values()):
+            break
+        time.sleep(POLL_SECONDS)
+        held = {name: one for name, one in _waiting(broker, vhost).items() if name in held}
+    if held:
+        queues = [f"{name} ({one.messages or 'does not answer'})" for name, one in sorted(held.items())]
+        raise Rejected(
+            f"changing policy {named(sorted({causes[name] for name in held}))} would delete the dead letters held in "
+            f"queue {named(queues)}. Deliver them first ({RUNBOOK}), or let the queue keep its dead-letter-exchange, "
+            "dead-letter-strategy at-least-once and overflow reject-publish"
+        )
+
+
+def _waiting(broker: Broker, vhost: str) -> dict[str, Held]:
+    found = held_dead_letters(broker, vhost)
+    if found is None:
+        listed = broker.optional_list(f"queues/{quoted(vhost)}?columns=name,messages_dlx")
+        found = [Held(vhost, one["name"], one["messages_dlx"]) for one in listed if one.get("messages_dlx")]
+    return {one.name: one for one in found if not one.sent}
+
+
+def _causes(broker: Broker, vhost: str, held: Mapping[str, Held], changes: Sequence[Change]) -> dict[str, str]:
+    """For each queue that would lose its dead letters, the first policy whose change does that."""
+    listed = broker.get(f"queues/{quoted(vhost)}?disable_stats=true&columns=name,arguments", list)
+    queues = [queue for queue in listed if queue["name"] in held]
+    policies = {kind: {one["name"]: one for one in broker.get(f"{kind}/{quoted(vhost)}", list)} for kind in KINDS}
+    before = [_exchanges(queue, policies) for queue in queues]
+    causes: dict[str, str] = {}
+    for kind, name, policy in changes:
+        policies[kind].pop(name, None)
+        if policy is not None:
+            policies[kind][name] = policy
+        for index, queue in enumerate(queues):
+            old, new = before[index], _exchanges(queue, policies)
+            # The cluster's own exchanges discard expired messages, which is what a wait queue holds.
+            if old not in (new, {None}) and (None in new or (new - old) & {FILTER, DISCARD}):
+                causes.setdefault(queue["name"], name)
+    return causes
+
+
+def _exchanges(queue: Mapping[str, Any], policies: Mapping[str, Mapping[str, Policy]]) -> set[str | None]:
+    """Where the queue may dead-letter at least once. None stands for any other strategy.
+
+    An argument overrides a policy, except for `overflow` (`gather_policy_config` in rabbit_quorum_queue.erl).
+    """
+    own = {key[2:]: value for key, value in (queue.get("arguments") or {}).items() if key.startswith("x-")}
+    regular, operator = (_definitions(queue["name"], policies[kind].values()) for kind in KINDS)
+    found = set()
+    for policy in ({**one, **other} for one in regular for other in operator):
+        settings, overflow = {**policy, **own}, {**own, **policy}.get("overflow")
+        holds = (settings.get("dead-letter-strategy"), overflow) == ("at-least-once", "reject-publish")
+        found.add(settings.get("dead-letter-exchange") if holds else None)
+    return found
+
+
+def _definitions(queue: str, policies: Iterable[Policy]) -> list[Mapping[str, Any]]:
+    """Those that may apply to a quorum queue: priorities can be equal, and Python cannot run every PCRE pattern."""
+    found: list[Mapping[str, Any]] = []
+    highest = None
+    for policy in sorted(policies, key=lambda one: -one.get("priority", 0)):
+        definition, priority = dict(policy["definition"]), policy.get("priority", 0)
+        if highest is not None and priority < highest:
+            break
+        applies = policy.get("apply-to", "all") in ("all", "queues", "quorum_queues")
+        if applies and NOT_OF_QUORUM_QUEUES.isdisjoint(definition):
+            matches = _matches(policy["pattern"], queue)
+            found += [] if matches is False else [definition]
+            highest = priority if matches else highest
+    return [*found, {}] if highest is None else found
+
+
+def _matches(pattern: str, queue: str) -> bool | None:
+    """None if that is unknown. Python would misread a POSIX class such as `[[:digit:]]`."""
+    try:
+        return None if "[:" in pattern else bool(re.search(pattern.encode(), queue.encode()))
+    except (re.error, ValueError, OverflowError, RecursionError):
+        return None
