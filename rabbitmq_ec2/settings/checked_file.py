@@ -11,7 +11,7 @@ from pydantic_core import ErrorDetails
 
 from rabbitmq_ec2.settings.conversion import convert
 from rabbitmq_ec2.settings.findings import EnvironmentErrors, Path, Violation, file_error
-from rabbitmq_ec2.settings.scalars import unit_of
+from rabbitmq_ec2.settings.scalars import Unquoted, interpret, unit_of
 from rabbitmq_ec2.settings.yaml_document import Document
 
 Model = TypeVar("Model", bound=BaseModel)
@@ -35,6 +35,7 @@ def find(name: str, directory: FilePath, what: str = "environment") -> FilePath:
 def check(model: type[Model], document: Document, rules: Iterable[Rule], what: str = "environment") -> Model:
     """`document` as `model`, with every rule held. Raises EnvironmentErrors with all of its faults."""
     if not isinstance(document.data, dict):
+        document.refuse_misplaced_spaces()
         problem = f"this {what} is not a mapping of keys to values"
         raise EnvironmentErrors([document.finding((), problem, "Start from a copy of another file.")])
     file = FilePath(document.file)
@@ -67,6 +68,7 @@ def check(model: type[Model], document: Document, rules: Iterable[Rule], what: s
             )
         )
     if violations or instance is None:
+        document.refuse_misplaced_spaces()
         raise EnvironmentErrors(document.finding(v.path, v.reason, v.remedy) for v in violations)
     return instance
 
@@ -148,6 +150,9 @@ def _violation(model: type[BaseModel], detail: ErrorDetails) -> Violation:
         return Violation(path, "unknown key", f"{hint}Valid keys: {', '.join(known)}.")
     if kind == "missing":
         return Violation(path, "missing, and it has no default", f"Add it. {about}")
+    if _fits_without_quotes(detail, info):
+        expected = "true or false" if kind == "bool_type" else "a number"
+        return Violation(path, f"{expected} is expected, and quotes make this a string", "Remove the quotes.")
     if kind == "int_type" and (unit := unit_of(str(path[-1]))):
         remedy = f"Write a number, or a size such as 64{unit[0]} (1 GB is 1000 MB, 1 GiB is 1024 MiB). {about}"
         return Violation(path, f"a whole number of {unit[0]} is expected", remedy)
@@ -164,6 +169,16 @@ def _violation(model: type[BaseModel], detail: ErrorDetails) -> Violation:
         "model_type": "a mapping of keys to values is expected",
     }
     return Violation(path, reasons.get(kind, detail["msg"]), f"Correct it. {about}".rstrip())
+
+
+def _fits_without_quotes(detail: ErrorDetails, info: FieldInfo | None) -> bool:
+    if not isinstance(detail["input"], str):
+        return False
+    value = interpret(Unquoted(detail["input"]), {bool, int})
+    if detail["type"] == "literal_error":
+        return info is not None and type(value) is int and value in get_args(info.annotation)
+    fitting = {("bool_type", bool), ("int_type", int), ("float_type", int), ("float_type", float)}
+    return (detail["type"], type(value)) in fitting
 
 
 def _declared(model: type[BaseModel], path: Path) -> tuple[type[BaseModel], FieldInfo | None]:

@@ -7,9 +7,10 @@ from typing import Any
 
 import yaml
 
-from rabbitmq_ec2.settings.findings import Finding, Path, Violation, field_name, file_error, shown
+from rabbitmq_ec2.settings.findings import EnvironmentErrors, Finding, Path, Violation, field_name, file_error, shown
 from rabbitmq_ec2.settings.scalars import Unquoted
 from rabbitmq_ec2.settings.text_file import read_text
+from rabbitmq_ec2.settings.unicode_spaces import misplaced_spaces
 
 MAX_VALUES = 50_000
 """Keys and values, with aliases expanded: a few nested aliases can stand for billions."""
@@ -32,11 +33,13 @@ class Document:
     """Where the file uses a synonym: the setting's path, and the path as written."""
     included: dict[Path, str] = field(default_factory=dict)
     """Top-level keys whose content and lines are those of another file."""
+    text: str = field(default="", repr=False)
 
     @classmethod
     def read(cls, file: FilePath) -> "Document":
         """Keys are strings and unquoted values are `Unquoted`: YAML 1.1's implicit types are never applied."""
-        document, text = cls(str(file)), read_text(file)
+        text = read_text(file)
+        document = cls(str(file), text=text)
         if control := yaml.reader.Reader.NON_PRINTABLE.search(text):
             line = text.count("\n", 0, control.start()) + 1
             remedy = "Remove it and save the file as UTF-8."
@@ -44,10 +47,16 @@ class Document:
         try:
             _Reader(document, yaml.parse(text, _LOADER)).read()
         except yaml.MarkedYAMLError as error:
+            document.refuse_misplaced_spaces()
             mark = error.problem_mark
             reason = f"not YAML: {error.problem}" + (f", column {mark.column + 1}" if mark else "")
             raise file_error(file, reason, _CORRECT, mark.line + 1 if mark else None) from None
         return document
+
+    def refuse_misplaced_spaces(self) -> None:
+        """For an invalid file: raise EnvironmentErrors for Unicode spaces, whose effects show on other lines."""
+        if findings := misplaced_spaces(self.file, self.text):
+            raise EnvironmentErrors(findings) from None
 
     def note(self, path: Path, line: int) -> None:
         """Record the line of a key. A second one is a fault."""

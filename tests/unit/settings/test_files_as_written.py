@@ -91,3 +91,46 @@ def test_either_extension_loads_in_any_case_but_not_both(tmp_path, name):
 def test_limits_are_stated(tmp_path, text, limit):
     with pytest.raises(EnvironmentErrors, match=limit):
         loaded(tmp_path, text)
+
+
+@pytest.mark.parametrize(("space", "name"), [("\xa0", "U+00A0"), ("\u202f", "U+202F"), ("\u3000", "U+3000")])
+@pytest.mark.parametrize(
+    "line", ["~~max_length: 5000", "  max_length:~5000", "  max_length: 5000~", "  max_length: 5000~# x", "~# x", "~"]
+)
+def test_a_space_that_yaml_takes_for_text_is_named_with_its_line(tmp_path, line, space, name):
+    rest = {key: value for key, value in changed("staging", {}).items() if key != "queues"}
+    text = f"# a~comment\nqueues:\n{line}\n\n  delivery_limit: 5\n{yaml.safe_dump(rest)}"
+    with pytest.raises(EnvironmentErrors) as refused:
+        loaded(tmp_path, text.replace("~", space))
+    [finding] = refused.value.findings
+    assert finding.line == 3
+    assert f"{name}) in column {line.index('~') + 1}" in finding.reason
+    assert loaded(tmp_path, text.replace("~", " ")).queues.delivery_limit == 5
+
+
+@pytest.mark.parametrize("written", ["a\xa0b", "'a\xa0b' #\xa0c", "|-\n      a\xa0b"])
+def test_a_non_breaking_space_in_text_is_kept_and_not_blamed(tmp_path, written):
+    text = text_with("instance.user_data", written)
+    assert loaded(tmp_path, text).instance.user_data == "a\xa0b"
+    for mistake, reason in (("colour: red", "unknown key"), ("a: 'b", "not YAML")):
+        with pytest.raises(EnvironmentErrors, match=reason):
+            loaded(tmp_path, text + mistake)
+
+
+@pytest.mark.parametrize(
+    ("key", "written", "helps"),
+    [
+        ("queues.delivery_limit", '"30"', True),
+        ("efs.provisioned_mibps", "'30'", True),
+        ("efs.backups", '"false"', True),
+        ("vpc", '{create: {cidr: 10.21.0.0/16, nat_gateways: "1"}}', True),
+        ("queues.delivery_limit", '"thirty"', False),
+        ("queues.delivery_limit", '"1.5"', False),
+        ("efs.backups", '"1"', False),
+        ("tier", "1", False),
+    ],
+)
+def test_quotes_are_blamed_where_removing_them_helps(tmp_path, key, written, helps):
+    with pytest.raises(EnvironmentErrors) as refused:
+        loaded(tmp_path, text_with(key, written))
+    assert ("Remove the quotes" in str(refused.value)) == helps
