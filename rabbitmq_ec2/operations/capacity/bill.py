@@ -18,8 +18,8 @@ WAYS = ("bursting", "provisioned", "elastic", "EBS", "Amazon MQ")
 _ON_EFS, _OURS = WAYS[:3], WAYS[:4]
 
 LEFT_OUT = (
-    "load balancer and cross-zone client traffic, S3 requests, logs, monitoring (docs/monitoring.md), labor. Amazon "
-    "MQ's replication traffic is assumed to be free"
+    "load balancer and cross-zone client traffic, S3 requests, logs, monitoring (docs/monitoring.md), labor, "
+    "surplus CPU credits of burstable instances. Amazon MQ's replication traffic is assumed to be free"
 )
 
 _SECONDS = HOURS * 3600
@@ -44,8 +44,12 @@ def bill(
     """
     ours, ebs = _OURS, volume or environment.ebs or BASELINE
     iops, throughput = ebs.iops - BASELINE.iops, ebs.throughput_mibps - BASELINE.throughput_mibps
+    if is_burstable(machine.type):
+        hourly = prices.burstable_instance(machine.family, machine.memory_gib)
+    else:
+        hourly = prices.instance(machine.family, machine.vcpus)
     items = [
-        _item(f"3 {machine.type}", prices.instance(machine.family, machine.vcpus), ZONES * HOURS, *ours),
+        _item(f"3 {machine.type}", hourly, ZONES * HOURS, *ours),
         _item("root volumes", prices.ROOT_VOLUME, ZONES * environment.instance.root_volume_gib, *ours),
         _item("load balancers", prices.LOAD_BALANCER, 2 * HOURS, *ours),
     ]
@@ -88,10 +92,8 @@ def backup_items(environment: Environment, backup_gib: float, stored_gib: float)
     return items
 
 
-def as_configured(environment: Environment, load: Load) -> float | None:
-    """USD a month with the environment's own instances and storage. None for burstable types, which have no price."""
-    if is_burstable(environment.instance.type):
-        return None
+def as_configured(environment: Environment, load: Load) -> float:
+    """USD a month with the environment's own instances and storage."""
     efs = environment.efs
     items = bill(environment, load, Machine(environment.instance.type), (efs and efs.provisioned_mibps) or 0)
     return totals(items)[efs.throughput_mode if efs else "EBS"]

@@ -20,7 +20,7 @@ EBS_MIBPS_PER_VCPU = 35
 
 @dataclass(frozen=True)
 class Machine:
-    """An instance type whose capacity is steady."""
+    """An instance type. `carries` holds only for those that are not burstable."""
 
     type: str
 
@@ -31,9 +31,9 @@ class Machine:
 
     @property
     def vcpus(self) -> int:
-        """Of all these families, `large` has 2, and `nxlarge` n times 4."""
+        """Of all these families, sizes up to `large` have 2, and `nxlarge` n times 4."""
         size = self.type.partition(".")[2]
-        return 2 if size == "large" else 4 * int(size.removesuffix("xlarge") or 1)
+        return 4 * int(size.removesuffix("xlarge") or 1) if size.endswith("xlarge") else 2
 
     @property
     def memory_gib(self) -> int:

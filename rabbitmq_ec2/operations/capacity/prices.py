@@ -73,6 +73,9 @@ _LARGE = {
 }  # fmt: skip
 """An hour of a family's size `large`, Linux, on demand. Other sizes cost in proportion to their processors."""
 
+_BURSTABLE_LARGE = {"t3": 0.0912, "t3a": 0.082, "t4g": 0.0736}
+"""Likewise, with 8 GiB. Other sizes cost in proportion to their memory."""
+
 _MQ_LARGE = 0.9146
 """An hour of three mq.m7g.large brokers with RabbitMQ. Other sizes likewise."""
 
@@ -80,6 +83,12 @@ _MQ_LARGE = 0.9146
 def instance(family: str, vcpus: int) -> Price:
     """An instance of a family without burstable processors."""
     return Price(_LARGE[family] * vcpus / 2, "hour", _LIST)
+
+
+def burstable_instance(family: str, memory_gib: int) -> Price:
+    """An instance that stays within its CPU credits."""
+    source = "third-party copies of https://aws.amazon.com/ec2/pricing/on-demand/, which differ by up to 2%"
+    return Price(_BURSTABLE_LARGE[family] * memory_gib / 8, "hour", source, confirmed=False)
 
 
 def mq_cluster(vcpus: int) -> Price:

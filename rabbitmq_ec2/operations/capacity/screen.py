@@ -42,7 +42,8 @@ def show(console: Console, environment: Environment, plan: Plan, origin: str) ->
         console.print(_bill(plan))
         console.print()
     if plan.configured_usd is not None:
-        console.print(f"As configured, {environment.name} costs {plan.configured_usd:,.0f} USD a month.\n")
+        cost = f"{plan.configured_usd:,.0f} USD a month, with 3 {environment.instance.type}"
+        console.print(f"As configured, {environment.name} costs {cost}.\n")
     console.print(_notes(environment, plan))
 
 

@@ -14,7 +14,7 @@ from rabbitmq_ec2.operations.capacity.figures import Figures, Load, complete
 from rabbitmq_ec2.operations.capacity.instances import Machine, needed
 from rabbitmq_ec2.operations.capacity.plan import Wishes, plan
 from rabbitmq_ec2.settings.ebs import Ebs
-from rabbitmq_ec2.settings.instance_types import INSTANCE_TYPES, is_burstable
+from rabbitmq_ec2.settings.instance_types import INSTANCE_TYPES
 from rabbitmq_ec2.settings.load import load_environment
 
 FIRST_DAY = datetime(2026, 12, 1, 9, 0, tzinfo=UTC)
@@ -155,11 +155,17 @@ def test_elastic_throughput_bills_small_writes_as_large_ones(known: dict[str, fl
     assert rows["EFS throughput by use"]["elastic"] == pytest.approx(usd, abs=0.05)
 
 
-def test_every_steady_type_has_a_price() -> None:
+def test_every_type_has_a_price() -> None:
     environment = load_environment("production")
     for name in INSTANCE_TYPES:
-        if not is_burstable(name):
-            assert totals(bill(environment, load(messages=1), Machine(name), 1))["elastic"] > 0
+        assert totals(bill(environment, load(messages=1), Machine(name), 1))["elastic"] > 0
+
+
+def test_a_burstable_environment_is_priced_with_its_own_instances() -> None:
+    arguments = ["capacity", "--env", "development", "--messages", "0"]
+    usd = json.loads(CliRunner().invoke(app, [*arguments, "--json"]).stdout)["usd_a_month"]
+    assert usd["as_configured"] == pytest.approx(usd["totals"]["elastic"] - 3 * 730 * (0.11235 - 0.0456))
+    assert "development costs 179 USD a month, with 3 t3.medium" in CliRunner().invoke(app, arguments).stdout
 
 
 def test_caps_hold_what_comes_while_consumers_are_away() -> None:
