@@ -154,6 +154,6 @@ LOCK := .venv/bin/uv pip compile --quiet --universal --python-version 3.11 --gen
 
 requirements: dev ## lock the dependencies of pyproject.toml. UPGRADE="boto3 pika" moves those pins
 	@$(LOCK) --all-extras --group dev $(addprefix --upgrade-package=,$(UPGRADE)) --output-file requirements-dev.txt
-	@$(LOCK) --extra drills --constraint requirements-dev.txt --output-file requirements.txt
+	@$(LOCK) --extra drills --group test --constraint requirements-dev.txt --output-file requirements.txt
 	@$(filter-out pyproject.toml --generate-hashes,$(LOCK)) --group clients $(addprefix --upgrade-package=,$(UPGRADE)) \
 	    --output-file tests/lab/clients/requirements.txt

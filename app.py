@@ -3,13 +3,17 @@
 
 import os
 import sys
+from importlib.util import find_spec
 
-try:
-    import aws_cdk as cdk
-except ModuleNotFoundError:  # no virtual environment is active: use the checkout's, if it has one
+if not find_spec("aws_cdk"):  # no virtual environment is active: use the checkout's, if it has one
     if os.path.exists(python := os.path.abspath(".venv/bin/python")) and sys.executable != python:
         os.execv(python, [python, *sys.argv])  # noqa: S606
     sys.exit(f"{sys.executable} has no aws-cdk-lib. Activate a virtual environment with requirements.txt installed.")
+
+import rabbitmq_ec2  # noqa: F401 - before aws_cdk, which then finds the bundled Node.js
+
+# isort: split
+import aws_cdk as cdk
 
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
 from rabbitmq_ec2.settings.load import load_environment

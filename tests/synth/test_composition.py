@@ -96,11 +96,10 @@ def test_user_data_without_exactly_one_placeholder_is_refused(
 
 
 def run_app(environment: str, directory: Path) -> subprocess.CompletedProcess[str]:
-    """app.py as the CDK CLI runs it, without credentials or a region."""
+    """app.py as the CDK CLI runs it, without credentials, a region or a system Node.js."""
     variables = {
-        "PATH": os.environ["PATH"],
+        "PATH": str(directory),
         "HOME": os.environ["HOME"],  # where jsii keeps its unpacked libraries
-        "JSII_NODE": os.environ["JSII_NODE"],
         "AWS_CONFIG_FILE": os.devnull,
         "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
         "AWS_EC2_METADATA_DISABLED": "true",

@@ -71,3 +71,16 @@ def test_a_new_project_synthesizes_the_templates_of_the_checkout(installed, proj
     cluster = "rabbitmq-production-cluster.json"
     assert recorded[cluster] == (PROJECT / "tests/synth/snapshots/production" / cluster).read_text()
     assert not (installed.packages / "cdk.out").exists()
+
+
+def test_a_new_projects_app_runs_without_the_cdk_cli_or_a_system_node(installed, project, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(installed.bin))
+    monkeypatch.setenv("CDK_OUTDIR", str(tmp_path))
+    monkeypatch.delenv("JSII_NODE", raising=False)
+    installed.run("python", "app.py", cwd=project)
+    assert (tmp_path / "rabbitmq-local-cluster.template.json").exists()
+
+
+def test_the_requirements_of_a_clone_include_the_test_runner():
+    pinned = re.findall(r"^([\w-]+)==", (PROJECT / "requirements.txt").read_text(), re.MULTILINE)
+    assert {"pytest", "pytest-xdist"} <= set(pinned)

@@ -1,7 +1,10 @@
-"""The CDK app: the stacks of environments/NAME.yaml, chosen with `-c environment=NAME`."""
+"""The CDK app: the stacks of environments/NAME.yaml, chosen with `cdk -c environment=NAME`. The default is the lab."""
 
 import sys
 
+import rabbitmq_ec2  # noqa: F401 - before aws_cdk, which then finds the bundled Node.js
+
+# isort: split
 import aws_cdk as cdk
 
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
@@ -11,7 +14,7 @@ from rabbitmq_ec2.stacks.app import build
 if __name__ == "__main__":
     app = cdk.App(builtin_cloud_formation_validation=False)  # it triples the synthesis time
     try:
-        build(app, load_environment(app.node.get_context("environment")))
+        build(app, load_environment(app.node.try_get_context("environment") or "local"))
     except EnvironmentErrors as errors:
         sys.exit(str(errors))
     app.synth()
