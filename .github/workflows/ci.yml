@@ -94,7 +94,7 @@ jobs:
           cd project
           UPDATE_SNAPSHOTS=1 pytest -q
       - if: runner.os == 'Linux'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: distributions
           path: dist

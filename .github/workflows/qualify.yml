@@ -38,7 +38,7 @@ jobs:
           sudo chown -R "$USER" .
           [ ! -f qualify-report/verdict.txt ] || sed 's/^/    /' qualify-report/verdict.txt >>"$GITHUB_STEP_SUMMARY"
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs of ${{ matrix.versions }}
           path: qualify-report
