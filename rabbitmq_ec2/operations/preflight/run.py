@@ -1,11 +1,10 @@
 """Every check at once, and one report."""
 
-import threading
 import time
-from collections.abc import Callable, Sequence
-from concurrent.futures import Future, wait
+from collections.abc import Sequence
+from concurrent.futures import wait
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
@@ -13,6 +12,7 @@ from rabbitmq_ec2.operations.clients.aws import Aws
 from rabbitmq_ec2.operations.errors import ExitCode
 from rabbitmq_ec2.operations.preflight.account import credentials, zones
 from rabbitmq_ec2.operations.preflight.artifacts import artifacts
+from rabbitmq_ec2.operations.preflight.background import in_background as in_background
 from rabbitmq_ec2.operations.preflight.bootstrap import bootstrap
 from rabbitmq_ec2.operations.preflight.certificates import certificates
 from rabbitmq_ec2.operations.preflight.finding import Check, Finding, Subject, unknown
@@ -25,8 +25,6 @@ from rabbitmq_ec2.operations.preflight.upgrade import upgrade
 from rabbitmq_ec2.operations.preflight.volumes import kept_volumes, volume_key
 from rabbitmq_ec2.operations.preflight.zone import private_zone
 from rabbitmq_ec2.settings.environment import Environment
-
-T = TypeVar("T")
 
 LIMIT_SECONDS = 55.0
 """For all checks together. Only the first download of the artifacts comes near it."""
@@ -124,17 +122,3 @@ def _ask(check: Check, target: Target, findings: list[Finding]) -> None:
     except (BotoCoreError, ClientError) as error:
         remedy = "Check your permissions (docs/security.md) and network."
         findings.append(unknown(f"could not be checked: {error}", target.place, remedy))
-
-
-def in_background(work: Callable[..., T], *arguments: Any) -> Future[T]:
-    """In a daemon thread: a download or pika's wait for a confirm can hang, and an executor would block the exit."""
-    result: Future[T] = Future()
-
-    def run() -> None:
-        try:
-            result.set_result(work(*arguments))
-        except Exception as error:
-            result.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return result

@@ -1,7 +1,9 @@
 """The upgrade rules as preflight findings. The cluster stack enforces the same rules."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import Future, wait
 
+from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.node_table import record
 from rabbitmq_ec2.cluster.queue_names import shared_names
@@ -11,8 +13,12 @@ from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import OperationError
+from rabbitmq_ec2.operations.preflight.background import in_background
 from rabbitmq_ec2.operations.preflight.finding import Finding, fault, note
 from rabbitmq_ec2.operations.preflight.target import Target
+
+ANSWER_SECONDS = 25.0
+"""The wait for the management API's first answer. Without a route, the client's retries outlast preflight's limit."""
 
 
 def upgrade(target: Target) -> Iterator[Finding]:
@@ -26,17 +32,34 @@ def upgrade(target: Target) -> Iterator[Finding]:
     wanted = {name: programs[name].version for name in PROGRAMS}
     for blocker in version_blockers(running, wanted, is_pinned=bool(programs["rabbitmq"].url)):
         yield fault(blocker.what, target.field(f"versions.{blocker.program}.version"), blocker.remedy)
-    if is_new_series(running, wanted["rabbitmq"]):
-        yield from _state(deployment, target.field("versions.rabbitmq.version"))
-    if deployment.parameters().get("version", "").startswith(("0.4.", "0.5.")):
-        yield from _shared_names(deployment)
+    changes_series = is_new_series(running, wanted["rabbitmq"])
+    may_share_names = deployment.parameters().get("version", "").startswith(("0.4.", "0.5."))
+    if not (changes_series or may_share_names):
+        return
+    connection = in_background(_connect, deployment)
+    wait([connection], ANSWER_SECONDS)
+    if changes_series:
+        yield from _state(connection, target.field("versions.rabbitmq.version"))
+    if may_share_names:
+        yield from _shared_names(connection, target.environment.cluster_name)
 
 
-def _shared_names(deployment: Deployment) -> Iterator[Finding]:
+def _connect(deployment: Deployment) -> Broker:
+    broker = broker_of(deployment)
+    broker.get("whoami")
+    return broker
+
+
+def _broker(connection: Future[Broker]) -> Broker:
+    if not connection.done():
+        raise Unreachable(f"the management API did not answer within {ANSWER_SECONDS:g} s")
+    return connection.result()
+
+
+def _shared_names(connection: Future[Broker], where: str) -> Iterator[Finding]:
     """Those releases could give two queues the same replicas, and each node that is replaced deletes its own."""
-    where = deployment.environment.cluster_name
     try:
-        for line in shared_names(broker_of(deployment).quorum_queues()):
+        for line in shared_names(_broker(connection).quorum_queues()):
             yield fault(line, where, "Separate the queues as the runbook describes.")
     except (Unreachable, OperationError) as error:
         remedy = "Run `rabbitmq-ec2 status` where the management API is reachable."
@@ -49,10 +72,10 @@ def _running(deployment: Deployment) -> Sequence[Mapping[str, str]]:
     return [record(Health, item).versions for item in NodeTable(deployment).items(names).values()]
 
 
-def _state(deployment: Deployment, where: str) -> Iterator[Finding]:
+def _state(connection: Future[Broker], where: str) -> Iterator[Finding]:
     """What another series demands of the cluster that it joins."""
     try:
-        for blocker in readiness_blockers(broker_of(deployment)):
+        for blocker in readiness_blockers(_broker(connection)):
             yield fault(blocker.what, where, blocker.remedy)
     except (Unreachable, OperationError) as error:
         yield fault(

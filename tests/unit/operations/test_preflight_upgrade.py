@@ -1,12 +1,15 @@
 """Which RabbitMQ and Erlang may take over a running cluster node by node, and what it must have done before."""
 
+import socket
 from typing import Any
 
 import pytest
 
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.errors import Unreachable
-from rabbitmq_ec2.operations.preflight import upgrade
+from rabbitmq_ec2.operations.clients.broker import broker_at
+from rabbitmq_ec2.operations.clients.deployment import Credentials
+from rabbitmq_ec2.operations.preflight import run, upgrade
 from rabbitmq_ec2.settings.rules import versions as rules
 from tests.unit.node.fakes import Loopback
 from tests.unit.operations.preflight_world import World
@@ -33,6 +36,7 @@ class Running:
             "GET /api/feature-flags", [self.flag("rabbitmq_4.2.0"), self.flag("next", stability="experimental")]
         )
         self.api.on("GET /api/quorum-status", status=404)
+        self.api.on("GET /api/whoami", {"name": "administrator"})
         self.queues(orders=7, bills=7)
 
     def _request(self, method: str, path: str, **more: Any) -> Any:
@@ -178,3 +182,21 @@ def test_queues_that_share_a_name_are_separated_before_the_upgrade(
     running.api.on("GET /api/queues", [{"vhost": vhost, "name": name, "type": "quorum"} for vhost, name in pair])
     found = running.findings("4.3.8")
     assert ["eu_orders in shop and orders in shop_eu share" in what for what in found] == [True] * is_refused
+
+
+@pytest.mark.parametrize(("before", "severities"), [("4.3.8", ["note"]), ("4.2.9", ["fault", "note"])])
+def test_a_silent_management_api_is_reported_within_the_time_limit(
+    running: Running, monkeypatch: pytest.MonkeyPatch, before: str, severities: list[str]
+) -> None:
+    running.versions(before)
+    running.world.aws.ssm.put_parameter(Name=f"/rabbitmq/{CLUSTER}/version", Value="0.5.0", Type="String")
+    monkeypatch.setattr(run, "LIMIT_SECONDS", run.LIMIT_SECONDS / 10)
+    monkeypatch.setattr(upgrade, "ANSWER_SECONDS", upgrade.ANSWER_SECONDS / 10)
+    wanted = {"rabbitmq": "4.3.8", "erlang": ERLANG, "consul": "1.22.7"}
+    versions = {name: {"version": version, "source": "distribution"} for name, version in wanted.items()}
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        monkeypatch.setattr(upgrade, "broker_of", lambda _: broker_at(url, Credentials("user", "password")))
+        found = running.world.report({"versions": versions}, "upgrade").findings
+    assert [one.severity for one in found] == severities
+    assert "share an internal name: the management API did not answer" in found[-1].what
