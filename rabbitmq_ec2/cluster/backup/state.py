@@ -36,7 +36,7 @@ class State:
     findings: Sequence[str] = ()
     """The first lines of the last backup's report, beginning with what is missing. The manifest has all of them."""
     repeat: bool = False
-    """Whether a node was down during the last backup, and it lacks something. It is repeated once all nodes run."""
+    """Whether the last backup lacks something while a node was down or being replaced. It is repeated afterward."""
     excused_until: str = ""
     """Until then, what it lacks raises no alarm, because the repetition may still save it."""
 

@@ -51,6 +51,11 @@ def setting(host: Host, tag: str) -> float:
         raise NotYet(f"the backup bucket's tag {tag} is missing or not a number") from None
 
 
+def is_undisturbed(host: Host) -> bool:
+    """Whether all nodes run and none is being replaced. One that drains or catches up also counts as running."""
+    return all(host.broker().running_nodes().values()) and not host.lock.read_unexpired()
+
+
 def take(host: Host, kind: str, progress: Callable[[int], None] | None = None) -> State:
     """A failure leaves the last good backup in place. With `progress`, even unchanged definitions are saved."""
     last = read_state(host.table, kind)
@@ -84,7 +89,7 @@ def _take(host: Host, kind: str, last: State, saved: str, progress: Callable[[in
     has_tenants = len(definitions["vhosts"]) > 1 or not all(map(is_managed, definitions["users"]))
     if not (has_topology(definitions) or findings or (kind == DEFINITIONS and has_tenants)):
         return State(started, empty=True)
-    lacks_node = kind == MESSAGES and not all(broker.running_nodes().values())  # one that stops later ends the copy
+    was_disturbed = kind == MESSAGES and not is_undisturbed(host)
     folder, frames = _with_folder(_messages(host, progress)) if kind == MESSAGES else (kind, None)
     bucket = host.instance.backup_bucket
     manifest = Manifest(cluster, started, version, restored=restored, findings=findings)
@@ -97,7 +102,7 @@ def _take(host: Host, kind: str, last: State, saved: str, progress: Callable[[in
     if state.missing:
         log.warning("backup of %s is incomplete: %s", kind, state.problem)
     is_catching_up = not last.missing and any("replica_is_behind" in one.reason for one in manifest.findings)
-    if state.missing and (lacks_node or is_catching_up):
+    if kind == MESSAGES and state.missing and (was_disturbed or is_catching_up or not is_undisturbed(host)):
         until = last.excused_until if last.missing else (parse_stamp(started) + REPEAT_WITHIN).isoformat()
         return replace(state, repeat=True, excused_until=until)
     return state

@@ -12,7 +12,7 @@ from rabbitmq_ec2.cluster.health import has_majority
 from rabbitmq_ec2.cluster.node_table import Item, record
 from rabbitmq_ec2.cluster.report import Health
 from rabbitmq_ec2.node.availability import RECENT
-from rabbitmq_ec2.node.backup.take import setting, take
+from rabbitmq_ec2.node.backup.take import is_undisturbed, setting, take
 from rabbitmq_ec2.node.host import Host
 
 SCHEDULE_SECONDS = 60.0
@@ -21,7 +21,7 @@ RETRY_SECONDS = 300.0
 """The pause after a failure, so that a backup that keeps failing near its end does not run continuously."""
 
 CATCH_UP_SECONDS = 300.0
-"""How long all nodes must run before a backup is repeated. A replica that is still behind cannot be read."""
+"""How long the cluster must be undisturbed before a backup is repeated. A replica that is behind cannot be read."""
 
 
 def _is_responsible(host: Host) -> bool:
@@ -60,6 +60,7 @@ class BackUpMessages:
     def __call__(self) -> None:
         host = self._host
         if not _is_responsible(host):
+            self._can_repeat.note(False)
             return
         request = host.table.get(REQUEST)
         if request and "result" not in request:
@@ -74,7 +75,8 @@ class BackUpMessages:
         if not (interval := 60 * setting(host, INTERVAL_TAG)):
             return False
         last = read_state(host.table, MESSAGES)
-        if self._can_repeat.note(last.repeat and all(host.broker().running_nodes().values())):
+        if self._can_repeat.note(last.repeat and is_undisturbed(host)):
+            self._can_repeat.acted()
             return True
         if last.empty:
             interval = RETRY_SECONDS  # a new cluster's first queue should not wait for a whole interval

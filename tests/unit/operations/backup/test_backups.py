@@ -47,7 +47,8 @@ class Cluster:
         self.host = SimpleNamespace(
             aws=SimpleNamespace(s3=s3), instance=SimpleNamespace(backup_bucket="backups"), clock=self.clock,
             table=Table(DynamoDB(), "nodes"), broker=lambda *_: self, leaving=Event(), paths=None,
-            member="c", cluster=SimpleNamespace(nodes="abc"), lock=SimpleNamespace(read=lambda: None), stopping=Event(),
+            member="c", cluster=SimpleNamespace(nodes="abc"), stopping=Event(),
+            lock=SimpleNamespace(read_unexpired=lambda: None),
         )  # fmt: skip
         self.start("old", vhosts=[{"name": "/"}, {"name": "shop"}], queues=[queue("orders")])
 
@@ -127,7 +128,7 @@ def test_an_incomplete_copy_leaves_the_last_good_one(cluster, end):
 def test_the_schedule_keeps_its_interval_while_a_majority_runs(cluster, fault):
     task, counts = BackUpMessages(cluster.host), []
     cluster.running["a"] = fault != "node down"
-    cluster.host.lock.read = lambda: fault == "lock held"
+    cluster.host.lock.read_unexpired = lambda: fault == "lock held"
     if fault == "waiting to leave":
         cluster.host.leaving.set()
     for seconds in (60, 3000, 600, 3600):
@@ -266,6 +267,56 @@ def test_a_replica_that_stays_behind_raises_the_alarm_after_one_repetition(clust
     finding = {"kind": "messages", "vhost": "shop", "name": "work", "reason": "{replica_is_behind,[]}"}
     cluster.response = frame(b"F", json.dumps(finding).encode()) + cluster.response
     assert [cluster.back_up(MESSAGES).repeat for _ in range(2)] == [True, False]
+
+
+@pytest.mark.parametrize("pause", [0, 3, 6])
+@pytest.mark.parametrize("copy_minutes", [0, 2])
+def test_a_roll_at_any_time_after_a_partial_backup_raises_no_alarm(cluster, monkeypatch, pause, copy_minutes):
+    replacement = ["requested"] * 5 + ["stopping", "down", "down", "behind", "behind"]
+    phases = [""] * 59 + ["down"] * 3 + [""] * pause + replacement * 3 + [""] * 20
+
+    def phase():
+        return phases[int(cluster.clock.passed // 60)]
+
+    def copy(*_):
+        began = phase()
+        cluster.clock.sleep(60 * copy_minutes)
+        if phase() == "down" != began:
+            raise OSError("a node stopped")
+        lost = {"kind": "messages", "vhost": "shop", "name": "work", "reason": f"replica_is_{began}"}
+        if {began, phase()} - {"", "requested"}:
+            yield archive.FINDING, json.dumps(lost).encode()
+        yield from archive.read_frames(io.BytesIO(TWO_MESSAGES))
+
+    since, task = cluster.back_up(MESSAGES).good_at, BackUpMessages(cluster.host)
+    monkeypatch.setattr(take, "_messages", copy)
+    cluster.running_nodes = lambda: {"a": phase() != "down", "b": True, "c": True}
+    cluster.host.lock.read_unexpired = phase
+    cluster.clock.sleep(59 * 60)
+    while cluster.clock.passed < 60 * (len(phases) - 5):
+        cluster.clock.sleep(60)
+        task()
+        assert not backup_overdue(cluster.host, since)["BackupIncomplete"]
+    assert [one.is_partial for one in cluster.backups()] == [False, True, False]
+
+
+@pytest.mark.parametrize("locked", [(True, False), (False, True)], ids=["at its start", "at its end"])
+def test_a_partial_backup_that_overlaps_a_replacement_is_repeated_although_all_nodes_run(cluster, locked):
+    lost = frame(b"F", json.dumps({"kind": "messages", "vhost": "shop", "name": "classic"}).encode())
+    cluster.response, cluster.host.lock.read_unexpired = lost + cluster.response, iter(locked).__next__
+    state = cluster.back_up(MESSAGES)
+    assert (state.repeat, backup_overdue(cluster.host, state.good_at)["BackupIncomplete"]) == (True, 0)
+
+
+def test_an_interrupted_repetition_waits_again_for_replicas_to_catch_up(cluster):
+    complete = cluster.response
+    live_through(cluster, range(59, 63), minutes=64)
+    task, repeats = BackUpMessages(cluster.host), []
+    for cluster.response in [frame(b"X", b"a node stopped")] * 6 + [complete] * 10:
+        cluster.clock.sleep(60)
+        task()
+        repeats.append(read_state(cluster.host.table, MESSAGES).repeat)
+    assert repeats == [True] * 15 + [False]
 
 
 def test_a_backup_that_lacks_nothing_is_not_repeated(cluster):
