@@ -18,6 +18,9 @@ class Objection(NamedTuple):
     reason: str
     worse_peers: tuple[str, ...] = ()
     """The peers that serve less than the node. Empty if a result is merely missing."""
+    pending_peers: tuple[str, ...] = ()
+    serves_alone: bool = False
+    """Whether clients are better off with the node than with any of its peers."""
 
 
 def objection(node: str, probes: Mapping[str, Probe]) -> Objection | None:
@@ -25,13 +28,18 @@ def objection(node: str, probes: Mapping[str, Probe]) -> Objection | None:
     if node not in probes:
         return None
     peers = {name: probe for name, probe in probes.items() if name != node}
-    if worse := tuple(name for name, probe in peers.items() if _working(probe) < _working(probes[node])):
-        function = peers[worse[0]]["function"]
-        return Objection(f"{worse[0]} cannot take over from {node}: its probe of {function} is failing", worse)
-    for name, probe in peers.items():
-        if probe.get("state") == "pending":
-            return Objection(f"the probe of {name} has no result yet")
-    return None
+    own = probes[node]
+    failing = tuple(name for name, probe in peers.items() if _working(probe) < _working(own))
+    pending = tuple(name for name, probe in peers.items() if probe.get("state") == "pending")
+    if failing:
+        function = peers[failing[0]]["function"]
+        reason = f"{failing[0]} cannot take over from {node}: its probe of {function} is failing"
+    elif pending:
+        reason = f"the probe of {pending[0]} has no result yet"
+    else:
+        return None
+    behind = failing if is_failing(own) else failing + pending
+    return Objection(reason, failing, pending, own.get("state") != "pending" and len(behind) == len(peers))
 
 
 def is_failing(probe: Probe) -> bool:

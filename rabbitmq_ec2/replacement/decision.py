@@ -10,7 +10,7 @@ DOWN_SECONDS = 300.0
 """A node without a broker is left this long to recover by itself: longer than a boot or a broker restart takes."""
 
 GIVE_WAY_SECONDS = 300.0
-"""A node loses its turn once the same peer has served less than it for this long.
+"""A node loses its turn once the same peer has served less than it, or has had no result, for this long.
 
 The probes see a condition of the whole cluster, such as a memory alarm, begin and end up to two minutes apart.
 """
@@ -33,7 +33,7 @@ class NodeState:
     objection: Objection | None = None
     """Why its peers cannot take over from it."""
     objection_seconds: float = 0.0
-    """The longest time for which one peer has been seen serving less than it, without a break."""
+    """The longest time for which one peer has been seen serving less than it or lacking a result, without a break."""
 
     @property
     def gives_way(self) -> bool:

@@ -97,7 +97,8 @@ class Driver:
     def _with_objection(self, state: NodeState, probes: Mapping[str, takeover.Probe]) -> NodeState:
         objection, now = takeover.objection(state.name, probes), self._clock.monotonic()
         before = self._worse_since.get(state.name, {})
-        since = {peer: before.get(peer, now) for peer in (objection.worse_peers if objection else ())}
+        peers = objection.worse_peers + objection.pending_peers if objection else ()
+        since = {peer: before.get(peer, now) for peer in peers}
         self._worse_since[state.name] = since
         return replace(state, objection=objection, objection_seconds=now - min(since.values(), default=now))
 

@@ -31,6 +31,12 @@ Under traffic the check after it takes several polls, but new leaders gather.
 ISOLATED_SECONDS = 60.0
 """Far longer than the load balancers take to notice that it is the peers that have failed."""
 
+ALONE_SECONDS = 120.0
+"""How long the only working node stays deregistered.
+
+The probes see a condition of the whole cluster, such as a memory alarm, begin and end up to this far apart.
+"""
+
 
 class DrainRequest:
     """Polled by the agent. A restarted agent continues from the lock and a file."""
@@ -42,6 +48,7 @@ class DrainRequest:
         self._serves_until: float | None = None
         self._polled_at = self._transferred_at = float("-inf")
         self._isolated = Steady(host.clock, ISOLATED_SECONDS)
+        self._alone = Steady(host.clock, ALONE_SECONDS)
 
     def is_accepted(self) -> bool:
         """Whether the node must now stop. True is final: the request can no longer be withdrawn."""
@@ -70,7 +77,11 @@ class DrainRequest:
         if reason := host.targets.others_missing():
             self._stay()
             return reason
-        if (objection := takeover_objection(host)) and not self._is_out_of_service():
+        objection = takeover_objection(host)
+        is_alone = self._alone.note(objection is not None and objection.serves_alone)
+        if objection and not self._is_out_of_service():
+            if is_alone:
+                self._stay()
             return objection.reason  # if it lasts, the request is withdrawn
         seconds = host.cluster.deregistration_wait_seconds
         if self._serves_until is None:
