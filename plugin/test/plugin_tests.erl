@@ -244,6 +244,25 @@ a_part_that_is_off_stops_its_modules_only_test_() ->
                                {failover, [quorum_failover, quorum_recovery, quorum_repair]},
                                {quorum_repair, [quorum_repair]}]].
 
+%% ---- Periodic processes ----
+
+%% Runs Test while Module consists of these functions.
+with_module(Module, Functions, Test) ->
+    Forms = merl:quote(["-module(" ++ atom_to_list(Module) ++ ")." | Functions]),
+    {ok, _} = merl:compile_and_load(Forms, [export_all, nowarn_export_all]),
+    try Test() after code:delete(Module), code:purge(Module) end.
+
+the_watchdog_outlives_a_crash_of_the_metadata_store_and_remembers_what_ran_test() ->
+    Seen = [{handler, rabbit_connection_tracking_handler}],
+    [with_module(rabbit, ["is_booted() -> true.", "is_serving() -> " ++ Failure], fun() ->
+         ?assertMatch({noreply, {Seen, _}, 5000}, safeguard_watchdog:handle_info(timeout, {Seen, []}))
+     end) || Failure <- ["exit({enospc, {gen_statem, call, []}}).", "error(badarg)."]].
+
+the_repair_outlives_a_check_that_fails_and_counts_anew_test() ->
+    [with_module(rabbit_amqqueue, ["list_local_quorum_queues() -> " ++ Failure], fun() ->
+         ?assertEqual({noreply, #{}, 10000}, quorum_repair:handle_info(timeout, #{queue => 7}))
+     end) || Failure <- ["exit(noproc).", "error(badarg)."]].
+
 %% ---- Priorities ----
 
 ranks_keep_the_order_of_priorities_and_fit_a_quorum_queue_test() ->

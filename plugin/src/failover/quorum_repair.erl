@@ -28,17 +28,24 @@ handle_cast(_, Failed) -> {noreply, Failed, ?EVERY}.
 %% Two queues with one internal name are left alone, because their replicas may belong to either.
 handle_info(timeout, Failed) ->
     quorum_votes:prioritize(),
+    try {noreply, check_all(Failed), ?EVERY}
+    catch Class:Reason -> % Ra's tables are gone while it restarts, as it does on a full disk
+        logger:warning("Could not check the replicas: ~0P", [{Class, Reason}, 10]),
+        {noreply, #{}, ?EVERY}
+    end;
+handle_info(_, Failed) -> {noreply, Failed, ?EVERY}.
+
+check_all(Failed) ->
     Counts = [{Key, check(Queue, Replica, maps:get(Key, Failed, 0) + 1)}
               || plugin_parts:runs(?MODULE), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
                  {Name, _} <- [amqqueue:get_pid(Queue)], Replica <- [replica(Name)],
                  Replica =:= stopped orelse Replica =:= candidate orelse is_blank(Replica),
                  not quorum_names:is_shared(amqqueue:get_name(Queue)),
                  Key <- [{Name, id(Queue), is_blank(Replica) orelse Replica}]],
-    {noreply, maps:from_list(Counts), ?EVERY};
-handle_info(_, Failed) -> {noreply, Failed, ?EVERY}.
+    maps:from_list(Counts).
 
 check(Queue, stopped, Count) ->
-    lists:member(Count, ?RESTARTS) andalso spawn(fun() -> restart(Queue) end),
+    lists:member(Count, ?RESTARTS) andalso spawn(fun() -> try restart(Queue) catch _:_ -> ok end end),
     Count rem lists:last(?RESTARTS);
 check(Queue, candidate, Count) ->
     Count > 1 andalso spawn(fun() -> try withdraw(Queue) catch _:_ -> ok end end),

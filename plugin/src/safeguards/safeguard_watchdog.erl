@@ -17,9 +17,10 @@ handle_cast(_, State) -> {noreply, State, ?EVERY}.
 
 %% A node in maintenance mode is left alone, because a plugin that starts opens its ports.
 handle_info(_, {Seen, _} = State) ->
-    case plugin_parts:runs(?MODULE) andalso rabbit:is_booted() andalso rabbit:is_serving() of
+    try plugin_parts:runs(?MODULE) andalso rabbit:is_booted() andalso rabbit:is_serving() of
         true -> {noreply, try check(State) catch exit:_ -> State end, ?EVERY}; % a busy or stopping process did not answer
         false -> {noreply, {Seen, []}, ?EVERY}
+    catch _:_ -> {noreply, {Seen, []}, ?EVERY} % the metadata store crashed, as it does on a full disk
     end.
 
 check({Seen, Before}) ->
