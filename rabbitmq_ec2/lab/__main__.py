@@ -86,7 +86,7 @@ def up(env: Env = "local") -> None:
         clean(paths)
     require_free("127.0.0.1", paths.endpoint_port, "the emulated AWS")
     mirror = None
-    if not (paths.cache / recipe_of(environment).image).is_dir():  # the daemon would fail only during the deployment
+    if not recipe_of(environment).is_cached(paths.cache):  # the daemon would fail only during the deployment
         mirror = debian_mirror()
         debian_keyring()
     _start(paths)

@@ -35,8 +35,8 @@ from rabbitmq_ec2.settings.load import load_environment
 
 log = logging.getLogger("lab.daemon")
 
-RETRY = 15.0
-"""Seconds until a failed image is tried again: a mirror may have had a moment."""
+RETRY, LONGEST_RETRY = 15.0, 600.0
+"""Seconds until a failed image is tried again. The pause doubles, because Debian's snapshot archive limits requests."""
 
 
 class Daemon:
@@ -87,6 +87,7 @@ class Daemon:
     def _build_host_files(self) -> None:
         """In a thread of its own: the first time it takes minutes."""
         paths, plugin = self._paths, os.environ.get("DELAYED_PLUGIN")
+        pause = RETRY
         while True:
             try:
                 image = ensure_image(paths.cache, self._recipe, self._report)
@@ -102,7 +103,8 @@ class Daemon:
             except Exception as error:
                 log.error("host image: %s", error, exc_info=not isinstance(error, LabError))
                 self._host_files.progress = f"host image: {error}"
-                time.sleep(RETRY)
+                time.sleep(pause)
+                pause = min(2 * pause, LONGEST_RETRY)
 
     def _report(self, what: str) -> None:
         log.info(what)

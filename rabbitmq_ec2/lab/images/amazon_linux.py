@@ -12,6 +12,7 @@ from pathlib import Path
 
 from rabbitmq_ec2.lab.images.debian import DEBIAN
 from rabbitmq_ec2.lab.images.image import ImageBuild, Recipe
+from rabbitmq_ec2.lab.images.suites import TESTED
 
 SUITE, PYTHON_SUITE = "bookworm", "bullseye"
 PACKAGES = (
@@ -69,4 +70,8 @@ AMAZON_LINUX = Recipe(
     },
     make=_make,
     source=DEBIAN,
+    contains=(
+        f"{RELEASES}/rabbitmq-server-{TESTED[DEBIAN.name]['rabbitmq-server']}.*.rpm",
+        f"{RELEASES}/erlang-{TESTED[DEBIAN.name]['erlang-base']}.*.rpm",
+    ),
 )

@@ -7,6 +7,7 @@ first needs it.
 import shutil
 
 from rabbitmq_ec2.lab.images.image import ImageBuild, Recipe
+from rabbitmq_ec2.lab.images.suites import TESTED
 
 PACKAGES = (
     "awscli",
@@ -48,7 +49,11 @@ def _debian(suite: str) -> Recipe:
         build.inside("settings", "sh", "-c", FINISH)
 
     ingredients = {"suite": suite, "packages": PACKAGES, "consul": [CONSUL_SUITE, CONSUL], "finish": FINISH}
-    return Recipe(name=suite, ingredients=ingredients, make=make)
+    contains = (
+        f"usr/lib/rabbitmq/lib/rabbitmq_server-{TESTED[suite]['rabbitmq-server']}.*",
+        f"usr/lib/erlang/releases/{TESTED[suite]['erlang-base']}",
+    )
+    return Recipe(name=suite, ingredients=ingredients, make=make, contains=contains)
 
 
 DEBIAN = _debian("forky")

@@ -1,6 +1,7 @@
 """Builds the hosts' images: directories in the cache, each the read-only base of the hosts' root file systems.
 
 An image's name has a hash of its recipe in it. So a changed recipe makes a new image, and no image is ever changed.
+The hash cannot tell what Debian offered at the time, so a recipe also names files that prove the series.
 """
 
 import contextlib
@@ -12,10 +13,11 @@ import re
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from rabbitmq_ec2.lab.images.apt import debian_keyring, debian_mirror, proxy_environment
+from rabbitmq_ec2.lab.images.suites import APT_OPTIONS, Suite, find_suite, local_path
 from rabbitmq_ec2.lab.mounts import mounts
 from rabbitmq_ec2.lab.processes import tail
 from rabbitmq_ec2.lab.system import LabError, clean_environment, require_programs, require_root, run
@@ -37,6 +39,9 @@ exec chroot "$tree" "$@"
 """
 """Runs a command in the tree, with the image `source` (if any) at /mnt. The command has a mount namespace of its own,
 so these mounts end with it."""
+
+WITH_MIRROR = 'mkdir -p "$1$2"; mount --rbind -o ro "$2" "$1$2"; shift 2; exec "$@"'
+"""Runs a command with the directory of a `file:` mirror at the same path in the tree."""
 
 COMPLAINT = re.compile(r"(E:|dpkg: error|Err:)|.*: error")
 
@@ -69,6 +74,7 @@ class ImageBuild:
     report: Report
     source: Path | None = None
     """The image that parts are taken from. Programs in the tree see it at /mnt."""
+    _suites: dict[str, Suite] = field(default_factory=dict, init=False, compare=False)
 
     @property
     def tree(self) -> Path:
@@ -77,22 +83,27 @@ class ImageBuild:
 
     def step(self, what: str, argv: Sequence[str | Path]) -> None:
         """Run a program on this machine."""
-        self.report(f"host image: {what}")
+        # `deploy` and `lab status` show only the latest report, so they may miss the one that announces the snapshot.
+        origin = " (snapshot)" if any(suite.url != self.mirror for suite in self._suites.values()) else ""
+        self.report(f"host image: {what}{origin}")
         _logged(argv, self.log, what)
 
     def inside(self, what: str, *argv: str) -> None:
         """Run a program in the tree."""
-        self.step(what, ["sh", "-euc", INSIDE, "inside", str(self.tree), str(self.source or ""), *argv])
+        path = local_path(self.mirror)
+        mount = ["sh", "-euc", WITH_MIRROR, "mirror", str(self.tree), str(path)] if path else []
+        self.step(what, [*mount, "sh", "-euc", INSIDE, "inside", str(self.tree), str(self.source or ""), *argv])
 
     def base(self, suite: str, *more: str) -> None:
         """A Debian of `suite`, ready for `install`, which takes packages from the suites `more` too."""
+        urls = {name: self._suite(name).url for name in (suite, *more)}
         # The script of unstable does for releases that are younger than this machine's debootstrap.
         script = [] if (DEBOOTSTRAP_SCRIPTS / suite).exists() else [DEBOOTSTRAP_SCRIPTS / "sid"]
         options = ("--variant=minbase", f"--keyring={debian_keyring()}")
-        command: list[str | Path] = ["debootstrap", *options, suite, self.tree, self.mirror, *script]
+        command: list[str | Path] = ["debootstrap", *options, suite, self.tree, urls[suite], *script]
         self.step(f"base system, Debian {suite}", command)
-        with (self.tree / "etc/apt/sources.list").open("a") as sources:
-            sources.writelines(f"deb {self.mirror} {other} main\n" for other in more)
+        # debootstrap writes its default mirror there in place of a `file:` mirror.
+        (self.tree / "etc/apt/sources.list").write_text("".join(f"deb {urls[name]} {name} main\n" for name in urls))
         (self.tree / "etc/dpkg/dpkg.cfg.d/lab").write_text(dpkg_options())
         policy = self.tree / "usr/sbin/policy-rc.d"
         policy.write_text("#!/bin/sh\nexit 101\n")  # no daemon starts while packages are being installed
@@ -106,41 +117,19 @@ class ImageBuild:
         self.inside(what, *_APT, *sandbox, "install", "--no-install-recommends", *packages)
 
     def download(self, package: str, suite: str) -> Path:
-        """Fetch one package, by an apt of its own: sources and lists of this machine stay as they are."""
-        self.step(f"fetching {package} from Debian {suite}", ["sh", "-euc", self._download_script(package, suite)])
-        return next(self.directory.glob(f"{package.partition('=')[0]}_*.deb"))
+        """Fetch one package's file."""
+        found = self._suite(suite)
+        self.report(f"host image: fetching {package} from Debian {suite}")
+        return found.download(package)
 
-    def _download_script(self, package: str, suite: str) -> str:
-        apt = self.directory / "apt"
-        options = " ".join(
-            f"-o {option}"
-            for option in (
-                f"Dir::State={apt}",
-                f"Dir::Cache={apt}",
-                f"Dir::Etc::SourceList={apt}/sources.list",
-                f"Dir::Etc::SourceParts={apt}/none",
-                "APT::Sandbox::User=root",
-                "Acquire::Check-Valid-Until=false",
-                "Acquire::Languages=none",
-                "Acquire::Retries=3",
-            )
-        )
-        return f"""
-mkdir -p {apt}/lists/partial {apt}/archives/partial
-echo 'deb [signed-by={debian_keyring()}] {self.mirror} {suite} main' > {apt}/sources.list
-cd {self.directory}
-apt-get -qq {options} update
-apt-get -qq {options} download '{package}'
-"""
+    def _suite(self, name: str) -> Suite:
+        if name not in self._suites:
+            self.report(f"host image: checking the mirror for Debian {name}")
+            self._suites[name] = find_suite(name, self.mirror, self.directory / "apt" / name, self.report)
+        return self._suites[name]
 
 
-_APT_OPTIONS = (
-    "Acquire::Check-Valid-Until=false",  # a mirror may be days behind, and Debian's testing is valid for a week
-    "Acquire::Languages=none",
-    "Acquire::Retries=3",
-    "Dpkg::Use-Pty=0",
-)
-_APT = ("apt-get", "-qq", *(f"--option={option}" for option in _APT_OPTIONS))
+_APT = ("apt-get", "-qq", *(f"--option={option}" for option in APT_OPTIONS))
 
 
 @dataclass(frozen=True)
@@ -153,6 +142,16 @@ class Recipe:
     make: Callable[[ImageBuild], None]
     source: "Recipe | None" = None
     """The recipe of an image that parts are taken from."""
+    contains: Sequence[str] = ()
+    """Glob patterns for paths that only an image with the tested series has."""
+
+    def missing(self, tree: Path) -> list[str]:
+        """The patterns of `contains` that match nothing in `tree`."""
+        return [pattern for pattern in self.contains if not any(tree.glob(pattern))]
+
+    def is_cached(self, cache: Path) -> bool:
+        """Whether the cache has the image, with the tested series."""
+        return (cache / self.image).is_dir() and not self.missing(cache / self.image)
 
     @property
     def image(self) -> str:
@@ -167,21 +166,28 @@ class Recipe:
 
 
 def ensure_image(cache: Path, recipe: Recipe, report: Report = lambda _: None) -> Path:
-    """The recipe's image, built when the cache lacks it. `report` hears what is being done.
+    """The recipe's image, built when the cache lacks it or has a wrong series. `report` hears what is being done.
 
     Several processes may call it at once: one builds, the others wait. A build that fails or is killed leaves no image.
     Raises `LabError` with the last lines of the build's log.
     """
     image = cache / recipe.image
-    if image.is_dir():
+    if recipe.is_cached(cache):
         return image
     source = ensure_image(cache, recipe.source, report) if recipe.source else None
     require_root()
     require_programs(("debootstrap", "setpriv", "unshare"))
     cache.mkdir(parents=True, exist_ok=True)
     with _lock(cache / "image.lock", report):
-        if not image.is_dir():
+        if not recipe.is_cached(cache):
+            if image.is_dir():
+                report(f"host image: {image.name} has an untested series and must be rebuilt")
             _prune(cache, recipe)
+            if image.is_dir():
+                raise LabError(
+                    f"the host image could not be built: hosts still run on {image}, which has an untested series. "
+                    "Remove their lab with `rabbitmq-ec2 lab down --env NAME`, and try again."
+                )
             _build(image, recipe, source, report)
     return image
 
@@ -198,7 +204,7 @@ def _lock(file: Path, report: Report) -> Iterator[None]:
 
 
 def _prune(cache: Path, recipe: Recipe) -> None:
-    """Remove what an interrupted build left, and images of older recipes unless a host still runs on them."""
+    """Remove what an interrupted build left, and the recipe's earlier images unless a host still runs on them."""
     in_use = " ".join(mount.options for mount in mounts())
     for path in [*cache.glob("build-*"), *cache.glob(f"image-{recipe.name}-*")]:
         if path.is_dir() and str(path) not in in_use:
@@ -217,6 +223,11 @@ def _build(image: Path, recipe: Recipe, source: Path | None, report: Report) -> 
     try:
         recipe.make(build)
         build.inside("clean-up", "sh", "-c", CLEAN_UP)
+        if missing := recipe.missing(build.tree):
+            raise LabError(
+                f"the host image could not be built: it lacks {', '.join(missing)}. The mirror may have changed "
+                "during the build. Try again, or set DEBIAN_MIRROR to another mirror's URL."
+            )
         build.tree.rename(image)
     finally:
         _discard(build.directory)

@@ -11,6 +11,7 @@ from pathlib import Path
 from rabbitmq_ec2.lab.images import amazon_linux
 from rabbitmq_ec2.lab.images.debian import DEBIAN
 from rabbitmq_ec2.lab.images.image import ImageBuild, Recipe
+from rabbitmq_ec2.lab.images.suites import TESTED
 from rabbitmq_ec2.lab.system import LabError
 
 SUITE = "trixie"
@@ -51,5 +52,6 @@ SERIES = Recipe(
     },
     make=_make,
     source=DEBIAN,
+    contains=(f"{amazon_linux.RELEASES}/rabbitmq-server-{TESTED[DEBIAN.name]['rabbitmq-server']}.*.rpm",),
 )
 """The unsigned RPMs are in its `amazon_linux.RELEASES`."""

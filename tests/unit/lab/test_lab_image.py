@@ -8,10 +8,23 @@ import pytest
 from rabbitmq_ec2.lab.images import image
 from rabbitmq_ec2.lab.images.amazon_linux import AMAZON_LINUX
 from rabbitmq_ec2.lab.images.debian import DEBIAN
+from rabbitmq_ec2.lab.images.suites import Suite
 from rabbitmq_ec2.lab.mounts import Mount
 from rabbitmq_ec2.lab.system import LabError
 
 pytestmark = pytest.mark.linux
+
+
+def install(tree: Path, rabbitmq: str, erlang: str) -> None:
+    (tree / f"usr/lib/rabbitmq/lib/rabbitmq_server-{rabbitmq}").mkdir(parents=True)
+    (tree / f"usr/lib/erlang/releases/{erlang}").mkdir(parents=True)
+
+
+class OfflineSuite(Suite):
+    def download(self, package: str) -> Path:
+        self.directory.mkdir(parents=True)
+        (self.directory / "package.deb").touch()
+        return self.directory / "package.deb"
 
 
 class Builder:
@@ -19,6 +32,7 @@ class Builder:
 
     def __init__(self) -> None:
         self.steps: list[str] = []
+        self.series = ("4.3.6", "29")
         self.fail_at = ""
         self.wait_at = ""
         self.proceed = threading.Event()
@@ -32,8 +46,8 @@ class Builder:
         if self.fail_at and self.fail_at in what:
             raise LabError(f"{what} failed")
         work = next(log.parent.glob("build-*"))
-        if "consul=" in what:
-            (work / "consul_1.8.7_amd64.deb").touch()
+        if "RabbitMQ" in what:
+            install(work / "root", *self.series)
         if "base system" in what:
             (work / "root/etc/dpkg/dpkg.cfg.d").mkdir(parents=True)
             (work / "root/etc/apt").mkdir()
@@ -44,6 +58,7 @@ class Builder:
 def builder(monkeypatch: pytest.MonkeyPatch) -> Builder:
     made = Builder()
     monkeypatch.setattr(image, "_logged", made)
+    monkeypatch.setattr(image, "find_suite", lambda name, mirror, directory, _: OfflineSuite(name, mirror, directory))
     monkeypatch.setattr(image, "debian_mirror", lambda: "http://mirror.test/debian")
     monkeypatch.setattr(image, "debian_keyring", lambda: Path("/keyring.gpg"))
     monkeypatch.setattr(image, "require_root", lambda: None)
@@ -135,6 +150,45 @@ def test_an_older_image_which_a_host_is_based_on_is_kept(
     image.ensure_image(tmp_path, DEBIAN)
 
     assert used.is_dir()
+
+
+@pytest.mark.parametrize("series", [("4.4.1", "29"), ("4.30.0", "29"), ("4.3.6", "30")])
+def test_a_wrong_series_never_enters_the_cache(builder: Builder, tmp_path: Path, series: tuple[str, str]) -> None:
+    builder.series = series
+
+    with pytest.raises(LabError, match="it lacks usr/lib/"):
+        image.ensure_image(tmp_path, DEBIAN)
+
+    assert not [path for path in tmp_path.iterdir() if path.is_dir()]
+
+
+def test_a_cached_image_with_a_wrong_series_is_rebuilt_once_no_host_uses_it(
+    builder: Builder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cached = tmp_path / DEBIAN.image
+    install(cached, "4.4.1", "29")
+    overlays = [Mount(Path("/x"), "overlay", f"rw,lowerdir=/layer:{cached},upperdir=/u")]
+    monkeypatch.setattr(image, "mounts", lambda: overlays)
+
+    with pytest.raises(LabError, match="lab down"):
+        image.ensure_image(tmp_path, DEBIAN)
+    assert [path.name for path in cached.glob("usr/lib/rabbitmq/lib/*")] == ["rabbitmq_server-4.4.1"]
+
+    overlays.clear()
+    image.ensure_image(tmp_path, DEBIAN)
+    assert [path.name for path in cached.glob("usr/lib/rabbitmq/lib/*")] == ["rabbitmq_server-4.3.6"]
+
+
+@pytest.mark.parametrize(
+    ("rabbitmq", "erlang", "valid"), [("4.3.9", "29.2", True), ("4.4.1", "29.2", False), ("4.3.9", "30.0", False)]
+)
+def test_release_files_from_a_wrong_image_are_not_kept(tmp_path: Path, rabbitmq: str, erlang: str, valid: bool) -> None:
+    releases = tmp_path / AMAZON_LINUX.image / "srv/releases"
+    releases.mkdir(parents=True)
+    (releases / f"rabbitmq-server-{rabbitmq}-1.el8.noarch.rpm").touch()
+    (releases / f"erlang-{erlang}-1.el9.x86_64.rpm").touch()
+
+    assert AMAZON_LINUX.is_cached(tmp_path) is valid
 
 
 def test_the_error_of_a_failed_build_quotes_what_the_programs_complained_about(tmp_path: Path) -> None:
