@@ -248,8 +248,9 @@ a_part_that_is_off_stops_its_modules_only_test_() ->
 
 %% Runs Test while Module consists of these functions.
 with_module(Module, Functions, Test) ->
-    Forms = merl:quote(["-module(" ++ atom_to_list(Module) ++ ")." | Functions]),
-    {ok, _} = merl:compile_and_load(Forms, [export_all, nowarn_export_all]),
+    Parse = fun(Text) -> {ok, Tokens, _} = erl_scan:string(Text), {ok, Form} = erl_parse:parse_form(Tokens), Form end,
+    {ok, _, Code} = compile:forms([{attribute, 1, module, Module} | lists:map(Parse, Functions)], [export_all]),
+    {module, _} = code:load_binary(Module, "", Code),
     try Test() after code:delete(Module), code:purge(Module) end.
 
 the_watchdog_outlives_a_crash_of_the_metadata_store_and_remembers_what_ran_test() ->
