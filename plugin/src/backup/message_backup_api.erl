@@ -6,9 +6,10 @@
 %%   GET  /api/message-restore?vhost=V&queue=Q                 the progress of restores into the queue
 %%   PUT  /api/message-restore?vhost=V&queue=Q                 appends {"backup": KEY, "first": N, "messages": BASE64}.
 %%        "running": true obeys the queue's limits. "via": DELAY_QUEUE puts them there, for delivery to Q only.
-%%        "origins": see message_backup_delayed
+%%        "origins": see message_backup_delayed. "skip_unrouted": true leaves out delayed messages that no queue would get
+%%   POST /api/message-restore-leases                          restarts expiry timers: see message_backup_leases
 %%
-%% /api/message-backup/VHOST/QUEUE is release 0.3's path for the last two. Names are escaped as in message_backup_text.
+%% /api/message-backup/VHOST/QUEUE is release 0.3's path for message-restore. Names are escaped as in message_backup_text.
 -module(message_backup_api).
 -behaviour(rabbit_mgmt_extension).
 -include_lib("rabbit_common/include/rabbit.hrl").
@@ -21,12 +22,14 @@ dispatcher() ->
     [{Path, ?MODULE, Resource}
      || plugin_parts:runs(?MODULE),
         {Path, Resource} <- [{"/message-backup", messages}, {"/message-backup-definitions", definitions},
+                             {"/message-restore-leases", leases},
                              {"/message-restore", queue}, {"/message-backup/:vhost/:queue", queue}]].
 web_ui() -> [{javascript, []}].
 
 init(Req, Resource) -> {cowboy_rest, Req#{?MODULE => Resource}, #context{}}.
 allowed_methods(Req, Context) ->
-    {[<<"GET">> | case resource(Req) of definitions -> [<<"POST">>]; {queue, _} -> [<<"PUT">>]; _ -> [] end], Req, Context}.
+    Writes = case resource(Req) of definitions -> [<<"POST">>]; leases -> [<<"POST">>]; {queue, _} -> [<<"PUT">>]; _ -> [] end,
+    {[<<"GET">> | Writes], Req, Context}.
 is_authorized(Req, Context) -> rabbit_mgmt_util:is_authorized_admin(Req, Context).
 resource_exists(Req, Context) ->
     {case resource(Req) of {queue, QName} -> rabbit_amqqueue:exists(QName); _ -> true end, Req, Context}.
@@ -44,13 +47,14 @@ read(Req0, Context) ->
             {stop, Req, Context};
         definitions -> {message_backup_definitions:export(), Req0, Context};
         {queue, QName} -> {rabbit_json:encode(message_backup_import:state(QName)), Req0, Context};
-        no_queue -> {<<"{}">>, Req0, Context}
+        _ -> {<<"{}">>, Req0, Context}
     end.
 
 write(Req0, #context{user = #user{username = User}} = Context) ->
     {Body, Req} = body(Req0, []),
     Result = case resource(Req) of
                  definitions -> message_backup_definitions:import(Body, User);
+                 leases -> message_backup_leases:renew(Body);
                  {queue, QName} -> message_backup_import:append(QName, Body)
              end,
     case Result of

@@ -38,27 +38,29 @@ waiting_after(Q, Origins) ->
         _ -> never
     end.
 
-%% {add, Message}, `waiting` or `unrouted`. Only is `all`, or the one queue that may get the message.
-fate(Message, DelayQueue, Only, WaitingAfter) ->
-    case targets(Message, DelayQueue, Only) of
+%% {add, Message}; `waiting`; `unrouted` if no queue would get it; or `elsewhere` if only others would.
+%% For is the one queue that may get the message, `routed` for any queue, or `all` to add it even without a route.
+fate(Message, DelayQueue, For, WaitingAfter) ->
+    Left = left(Message, DelayQueue),
+    IsWaiting = WaitingAfter =/= never andalso delayed_exchange_broker:due(Message) > WaitingAfter,
+    Add = fun(_) when IsWaiting -> waiting; (Targets) -> {add, only_for(Targets, Message)} end,
+    case For =:= all orelse targets(Left, Message, DelayQueue) of
+        unknown -> throw(queue_is_full_or_unavailable);
         [] -> unrouted;
-        Targets ->
-            case WaitingAfter =/= never andalso delayed_exchange_broker:due(Message) > WaitingAfter of
-                true -> waiting;
-                false -> {add, only_for(Targets, Message)}
-            end
+        _ when is_atom(For) -> Add(Left);
+        Found -> case [Target || {QName, _} = Target <- Found, QName =:= For] of [] -> elsewhere; Own -> Add(Own) end
     end.
 
 %% An earlier restore may have chosen a message's queues. They are named with the virtual host that they had then.
-targets(Message, #resource{virtual_host = VHost} = DelayQueue, Only) ->
-    Targets = case delayed_exchange_broker:left(Message) of
-                  all when Only =:= all -> all;
-                  all -> delayed_exchange_broker:targets(delayed_exchange_broker:exchange_of(DelayQueue),
-                                                         delayed_exchange_broker:released(Message));
-                  Left -> [{QName#resource{virtual_host = VHost}, Details} || {QName, Details} <- Left]
-              end,
-    Targets =/= unknown orelse throw(queue_is_full_or_unavailable),
-    case Only of all -> Targets; _ -> [Target || {QName, _} = Target <- Targets, QName =:= Only] end.
+left(Message, #resource{virtual_host = VHost}) ->
+    case delayed_exchange_broker:left(Message) of
+        all -> all;
+        Left -> [{QName#resource{virtual_host = VHost}, Details} || {QName, Details} <- Left]
+    end.
+
+targets(all, Message, DelayQueue) ->
+    delayed_exchange_broker:targets(delayed_exchange_broker:exchange_of(DelayQueue), delayed_exchange_broker:released(Message));
+targets(Left, _, _) -> [Target || {QName, _} = Target <- Left, rabbit_amqqueue:exists(QName)].
 
 %% Sets the annotation that delayed_exchange_broker:left/1 reads. The TTL is paused here, because a worker that paused it
 %% would drop the annotation.

@@ -9,6 +9,7 @@
 %% position       all messages before it are processed
 %% ahead          those after it that a classic queue took although it refused an earlier one
 %% sending        the size of the batch that is announced and not counted
+%% skipped        optional: those before it that a repetition looks at again (message_backup_skipped)
 %% waiting_after, last_index: see message_backup_delayed
 -define(TALLY, #{position => 0, ahead => [], sending => 0, added => 0, waiting => 0, uncertain => 0,
                  waiting_after => never, last_index => -1}).
@@ -23,7 +24,8 @@ state(QName) ->
     {Backup, Count} = latest(Q),
     #{backup => Backup, restored => Count, occupied => Drops andalso Messages =/= 0, is_stream => IsStream,
       messages => Messages, consumers => Consumers,
-      restores => #{Key => (maps:with([position, added, waiting], Tally))#{uncertain => Uncertain + Sending}
+      restores => #{Key => maps:merge(maps:with([position, added, waiting], Tally),
+                                      (message_backup_skipped:counts(Tally))#{uncertain => Uncertain + Sending})
                     || Key := #{uncertain := Uncertain, sending := Sending} = Tally <- tallies(Q)}}.
 
 %% rabbit_amqqueue:stat/1 takes a replicated queue that does not answer for an empty one.
@@ -61,7 +63,8 @@ parse(Request) ->
         Via = message_backup_text:unescape(maps:get(<<"via">>, Fields, none)),
         true = is_integer(First) andalso is_list(Origins) andalso (Via =:= none orelse delayed_exchange_broker:is_delay_queue(Via)),
         #{key => Key, first => First, messages => messages(base64:decode(Text)),
-          running => maps:get(<<"running">>, Fields, false) =:= true, origins => Origins, via => Via}
+          running => maps:get(<<"running">>, Fields, false) =:= true, origins => Origins, via => Via,
+          skip_unrouted => maps:get(<<"skip_unrouted">>, Fields, false) =:= true}
     catch _:_ -> throw(invalid_messages)
     end.
 
@@ -75,11 +78,13 @@ append_new(QName, #{first := First, messages := Messages, running := IsRunning, 
     #{position := Done, ahead := Ahead} = Tally = tally(Q, Into, Request),
     First =< Done orelse throw(earlier_messages_are_missing),
     IsStream = amqqueue:get_type(Into) =:= rabbit_stream_queue,
-    Fates = [{Number, case IsStream of
-                          true -> {add, Message};
-                          false -> fate(message_backup_stream:as_message(Message), Into, QName, Tally)
-                      end}
-             || {Number, Message} <- lists:enumerate(First, Messages), Number >= Done, not lists:member(Number, Ahead)],
+    Open = [{Number, case IsStream of true -> Message; false -> message_backup_stream:as_message(Message) end}
+            || {Number, Message} <- lists:enumerate(First, Messages),
+               Number >= Done orelse message_backup_skipped:has(Number, Tally), not lists:member(Number, Ahead)],
+    Fates = case delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Into)) of
+                true -> delayed_fates(Open, Into, QName, Tally, Request);
+                false -> [{Number, {add, Message}} || {Number, Message} <- Open]
+            end,
     New = [{Number, Message} || {Number, {add, Message}} <- Fates],
     {Fitting, Excess} = case IsRunning andalso not IsStream andalso New =/= [] of true -> fit(New, room(Into), []); false -> {New, []} end,
     Fitting =:= [] orelse save(QName, Request, Tally#{sending := length(Fitting)}),
@@ -88,12 +93,14 @@ append_new(QName, #{first := First, messages := Messages, running := IsRunning, 
                                  false -> publish(Into, Fitting, IsRunning)
                              end,
     Added = [Number || {Number, _} <- Fitting] -- (Refused ++ Unconfirmed),
-    Position = lists:min([max(Done, First + length(Messages)) | Excess ++ Refused ++ Unconfirmed]),
+    Failed = maps:from_keys(Excess ++ Refused ++ Unconfirmed, true),
+    Position = max(Done, lists:min([First + length(Messages) | maps:keys(Failed)])),
+    Settled = [Fate || {Number, _} = Fate <- Fates, Number < Position, not is_map_key(Number, Failed)],
     Counted = #{added => length(Added), uncertain => length(Unconfirmed),
-                waiting => length([Number || {Number, waiting} <- Fates, Number < Position])},
+                waiting => length([Number || {Number, waiting} <- Settled])},
     Next = Tally#{position := Position, ahead := [Number || Number <- Ahead ++ Added, Number >= Position],
                   last_index := case Added of [] -> map_get(last_index, Tally); _ -> message_backup_delayed:last_index(Q) end},
-    save(QName, Request, maps:merge_with(fun(_, Before, More) -> Before + More end, Next, Counted)),
+    save(QName, Request, maps:merge_with(fun(_, Before, More) -> Before + More end, message_backup_skipped:note(Settled, Next), Counted)),
     Refused ++ Unconfirmed =:= [] orelse throw(queue_is_full_or_unavailable),
     Excess =:= [] orelse throw(queue_is_full),
     ok.
@@ -113,12 +120,16 @@ admit(Q, #{key := Key, running := IsRunning, via := Via}) ->
 is_disk_alarm({resource_limit, disk, _}) -> true;
 is_disk_alarm(_) -> false.
 
-fate(Message, Into, QName, #{waiting_after := WaitingAfter}) ->
-    Name = amqqueue:get_name(Into),
-    case delayed_exchange_broker:is_delay_queue(Name) of
-        true -> message_backup_delayed:fate(Message, Name, case Name of QName -> all; _ -> QName end, WaitingAfter);
-        false -> {add, Message}
-    end.
+%% A message that a restore has skipped did not get into the delay queue with the others. It can wait there only if that
+%% is still the queue that was backed up.
+delayed_fates(Open, Into, QName, #{waiting_after := WaitingAfter} = Tally, #{origins := Origins} = Request) ->
+    For = case Request of #{via := none, skip_unrouted := true} -> routed; #{via := none} -> all; _ -> QName end,
+    Earlier = maps:with(Origins, tallies(Into)),
+    Skipped = #{Number => true || {Number, _} <- Open, One <- [Tally | maps:values(Earlier)], message_backup_skipped:has(Number, One)},
+    OriginalAfter = map_size(Skipped) > 0 andalso message_backup_delayed:waiting_after(Into, Origins -- maps:keys(Earlier)),
+    [{Number, message_backup_delayed:fate(Message, amqqueue:get_name(Into), For,
+                                          case Skipped of #{Number := _} -> OriginalAfter; _ -> WaitingAfter end)}
+     || {Number, Message} <- Open].
 
 %% ---- Progress, in the queue's record. Release 0.3 knows only `restored`, the latest restore's key and position ----
 

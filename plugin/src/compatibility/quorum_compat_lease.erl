@@ -1,7 +1,7 @@
 %% Redeclaring a queue restarts its `x-expires` timer. Quorum queues do not do that (rabbitmq-server #5894), so the delay
 %% queues of Symfony Messenger and Laravel would be deleted with their messages.
 -module(quorum_compat_lease).
--export([renew/1, deletes/1]).
+-export([renew/1, touch/1, deletes/1]).
 
 -define(TAG, <<"lease-renewal">>).
 %% Milliseconds. The leader deletes an expired queue from another process, which a renewal cannot stop. This is how long
