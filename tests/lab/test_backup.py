@@ -6,6 +6,7 @@ import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from datetime import UTC, datetime
 
 import pika
 import pytest
@@ -94,7 +95,7 @@ def restore(lab, broker, content, progress=lambda _: None):
     s3, bucket = lab.deployment.aws.s3, uuid.uuid4().hex
     s3.create_bucket(Bucket=bucket, CreateBucketConfiguration={"LocationConstraint": lab.environment.region})
     s3.put_object(Bucket=bucket, Key="messages/other.zip", Body=content, Metadata={"started": "2026-01-01T00:00:00Z"})
-    plan = make_plan(Catalog(s3, [bucket]), Target(broker, force=True), Request(Scope(VHOST)))
+    plan = make_plan(Catalog(s3, [bucket]), Target(broker, force=True), Request(Scope(VHOST), datetime.now(UTC)))
     assert restore_definitions(broker, plan.create, lambda _: None) == []
     send(broker, plan, progress)
     return plan

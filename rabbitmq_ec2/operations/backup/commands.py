@@ -1,7 +1,7 @@
 """`rabbitmq-ec2 backup create`, `backup list` and `restore`."""
 
 import math
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from itertools import islice
 from typing import Annotated
@@ -171,6 +171,8 @@ def restore(
         if from_vault:
             bucket = fetch_recovery_point(deployment, at, recovery_point, say)
         catalog = _catalog(deployment, bucket)
+        source = ("--from", bucket) if bucket else ()
+        request = replace(request, options=("--env", env, *source, *["--yes"] * yes))
         target = Target(broker_of(deployment), force=force)
         plan = make_plan(catalog, target, request)
         for line in plan_lines(plan, target):
@@ -184,11 +186,12 @@ def restore(
             )
     except NotYet as error:
         raise OperationError(str(error), "Check `status`, then run the same command: it resumes.") from error
-    incomplete = plan.incomplete + result.refused
+    incomplete = plan.incomplete + result.gaps + result.refused
     document = {"applied": yes, **plan_document(plan), **asdict(result), "incomplete": incomplete}
     lines = [f"warning: {line}" for line in result.warnings]
     if yes:
-        lines += [f"not restored: {line}" for line in plan.incomplete] + [f"refused: {line}" for line in result.refused]
+        lines += [f"not restored: {line}" for line in plan.incomplete + result.gaps]
+        lines += [f"refused: {line}" for line in result.refused]
     outcome = "restore complete" if yes else "dry run: nothing was changed. Add --yes to restore."
     show(document, as_json, lines if yes and incomplete else [*lines, outcome])
     if yes and incomplete:
@@ -196,7 +199,7 @@ def restore(
             "the restore is incomplete; everything else is restored",
             "Fix the causes above, then repeat the command: it resumes, and adds nothing twice."
             if plan.obstacles or result.refused
-            else "Repeating the command cannot add the rest. If you need it, use the options that are named above.",
+            else "Repeating the command cannot add the rest by itself. If you need it, follow the lines above.",
         )
 
 

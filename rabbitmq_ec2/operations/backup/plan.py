@@ -12,7 +12,10 @@ from rabbitmq_ec2.cluster.backup.findings import DEFINITION
 from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.releases import series
 from rabbitmq_ec2.operations.backup.catalog import Catalog
-from rabbitmq_ec2.operations.backup.replay import Replay, earlier_backup
+from rabbitmq_ec2.operations.backup.dead_letters import spare_dead_letters
+from rabbitmq_ec2.operations.backup.expiry import LEASES_API, Lease, leases_of
+from rabbitmq_ec2.operations.backup.remedies import Remedies
+from rabbitmq_ec2.operations.backup.replay import Replay
 from rabbitmq_ec2.operations.backup.scope import Scope, of_vhost, queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
 from rabbitmq_ec2.operations.backup.target import NEW_CLUSTER, Recovery, Target, moves_messages
@@ -31,6 +34,8 @@ class Request:
     messages: bool = False
     definitions_only: bool = False
     attempt: int = 1
+    options: tuple[str, ...] = ()
+    """See Remedies."""
 
 
 @dataclass
@@ -50,6 +55,8 @@ class Plan:
     warnings: list[str] = field(default_factory=list)
     ends_recovery: bool = False
     """Whether it reports that an unfinished recovery of the same scope no longer resumes."""
+    leases: list[Lease] = field(default_factory=list)
+    """The queues in its scope that expire, if it declares or fills them, or if they may get forwarded messages."""
 
     @property
     def incomplete(self) -> list[str]:
@@ -74,25 +81,44 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     if not (at or resumed) and source.cluster_id in seen:
         _require_one_predecessor(catalog, source, seen[source.cluster_id])
     _require_compatible(source, target, messages=False)
-    _require_place(scope, target)
-    found = target.compare(source, scope.select(source.definitions()))
-    plan = Plan(source, found.create, found.left_out, found.incomplete)
-    for finding in filter(scope.concerns, source.manifest.findings):
-        if finding.kind == DEFINITION:
-            plan.gaps.append(f"{finding}; {earlier_backup(source)}")
+    remedies, saved = Remedies(catalog, request.options), source.definitions()
+    _require_place(scope, target, source, remedies)
+    found = target.compare(source, selected := scope.select(saved))
+    create, unsafe = spare_dead_letters(target, found.create)
+    plan, route = Plan(source, create, found.left_out, found.incomplete + unsafe), scope.route(saved)
+    is_recovery = is_new and source.cluster_id != target.cluster_id
+    # Without --at, the operator has not chosen the backup, so --force does not ask for its messages.
+    explicit = request.messages or bool(target.force and at and source.cluster_id != target.cluster_id)
+    for finding in source.manifest.findings:
+        if finding.kind == DEFINITION and scope.concerns(finding, route):
+            messages = (explicit or is_recovery) and not request.definitions_only
+            plan.gaps.append(f"{finding}; {remedies.for_definition(finding, source, scope, messages=messages)}")
     if request.definitions_only:
         plan.left_out.append("messages (--definitions-only)")
     elif request.messages or source.cluster_id != target.cluster_id:
-        is_recovery = is_new and source.cluster_id != target.cluster_id
-        _add_messages(plan, catalog, target, request, is_recovery=is_recovery)
+        _add_messages(plan, remedies, target, request, is_recovery=is_recovery, explicit=explicit)
     elif _seems_to_want_messages(plan, catalog, target, request):
         plan.gaps.append("messages (--force does not replay them: add --messages, or else --definitions-only)")
     else:
-        plan.left_out.append("messages (this cluster may have delivered them since; --messages restores them)")
+        plan.left_out.append(
+            "messages (this cluster may have delivered them since; --messages with --at restores them)"
+        )
     if begun:
-        _mention(plan, begun, scope, resumes=is_new)
-    plan.hint = "" if at or scope.into else _hint(catalog, target, plan, scope)
+        _mention(plan, begun, scope, remedies, resumes=is_new)
+    plan.hint = "" if at or scope.into else _hint(remedies, target, source, found.create, request)
+    _add_leases(plan, target, selected)
     return plan
+
+
+def _add_leases(plan: Plan, target: Target, selected: Definitions) -> None:
+    jobs = [job for job, _ in plan.replay.jobs] if plan.replay else []
+    queues = queues_of(selected if jobs else plan.create) | {job.queue for job in jobs}
+    plan.leases = leases_of(target.after(plan.create), queues)
+    if jobs and (plan.leases or any(job.exchange for job in jobs)) and not target.broker.has(LEASES_API):
+        plan.warnings.append(
+            "the cluster runs an earlier release, which lets queues expire during a restore and does not report "
+            "delayed messages without a route. Deploy this release first if you can."
+        )
 
 
 def _repeated(target: Target, request: Request) -> Recovery | None:
@@ -107,7 +133,7 @@ def _repeated(target: Target, request: Request) -> Recovery | None:
     return None
 
 
-def _mention(plan: Plan, begun: Recovery, scope: Scope, *, resumes: bool) -> None:
+def _mention(plan: Plan, begun: Recovery, scope: Scope, remedies: Remedies, *, resumes: bool) -> None:
     """An unfinished recovery is neither resumed nor passed over silently."""
     what = f"the unfinished restore of the backup {begun.time} of cluster {begun.cluster_id}"
     if resumes:
@@ -115,8 +141,8 @@ def _mention(plan: Plan, begun: Recovery, scope: Scope, *, resumes: bool) -> Non
     elif not (plan.replay and plan.replay.explicit and plan.definitions_from.cluster_id == begun.cluster_id):
         plan.ends_recovery = begun.vhost == scope.vhost
         (plan.gaps if plan.ends_recovery else plan.left_out).append(
-            f"the rest of {what} (this cluster is no longer new; --force --at {begun.time} resumes it, "
-            "and refills queues that were deleted since)"
+            f"the rest of {what} (this cluster is no longer new; to resume it, and refill queues that were deleted "
+            f"since: {remedies.command(scope, begun.time, '--force')})"
         )
 
 
@@ -134,9 +160,11 @@ def _resume(catalog: Catalog, begun: Recovery) -> Backup:
     )
 
 
-def _add_messages(plan: Plan, catalog: Catalog, target: Target, request: Request, *, is_recovery: bool) -> None:
+def _add_messages(
+    plan: Plan, remedies: Remedies, target: Target, request: Request, *, is_recovery: bool, explicit: bool
+) -> None:
     scope, at = request.scope, request.at
-    for backup in _message_backups(catalog, plan.definitions_from):
+    for backup in _message_backups(remedies.catalog, plan.definitions_from):
         if not (request.messages and at and backup.time != at and backup.finished > at):
             break
         plan.left_out.append(
@@ -149,12 +177,10 @@ def _add_messages(plan: Plan, catalog: Catalog, target: Target, request: Request
         return
     _require_compatible(backup, target, messages=True)
     running = not is_recovery or bool(scope.queues or scope.into) or request.attempt > 1
-    # Without --at, a recovery may have chosen the backup, so --force does not ask for its messages.
-    is_forced = target.force and bool(at or not (is_recovery or target.unfinished(scope.vhost)))
-    plan.replay = replay = Replay(backup, scope, request.messages or is_forced, running, request.attempt)
-    if backup.is_partial:
-        replay.complete = next((one for one in _message_backups(catalog, backup) if not one.is_partial), None)
-    replay.plan(target, queues_of(plan.create), at)
+    plan.replay = replay = Replay(
+        backup, scope, explicit, running, remedies, plan.definitions_from.time, request.attempt
+    )
+    replay.plan(target, plan.create, at)
     plan.left_out += [f"messages published after {timestamp(backup.time)}", *replay.left_out]
     plan.obstacles += replay.obstacles
     plan.gaps += replay.gaps
@@ -179,7 +205,7 @@ def _choose(catalog: Catalog, clusters: list[str], at: datetime | None, scope: S
         fallback = None
         for backup in islice(catalog.newest_first(at, cluster=cluster), SEARCHED):
             # A backup that could not read the scope must say so, rather than silently give way to an older one.
-            if scope.is_in(definitions := backup.definitions()) or _lacks(backup, scope):
+            if scope.is_in(definitions := backup.definitions(), backup.manifest.counts) or _lacks(backup, scope):
                 return backup
             if not (fallback or scope.queues) and of_vhost(definitions, scope.vhost)["vhosts"]:
                 fallback = backup
@@ -197,7 +223,7 @@ def _lacks(backup: Backup, scope: Scope) -> bool:
     return any(finding.kind == DEFINITION and scope.concerns(finding) for finding in backup.manifest.findings)
 
 
-def _require_place(scope: Scope, target: Target) -> None:
+def _require_place(scope: Scope, target: Target, source: Backup, remedies: Remedies) -> None:
     if scope.into:
         live = target.vhost(scope.into)
         if live and (live.get("metadata") or {}).get("description") != scope.copy_description:
@@ -209,7 +235,7 @@ def _require_place(scope: Scope, target: Target) -> None:
     elif scope.queues and scope.vhost and not target.vhost(scope.vhost):
         raise OperationError(
             f"the virtual host {scope.vhost} does not exist",
-            "Restore it first: run this command without --queue, and with --definitions-only.",
+            f"Restore it first: {remedies.command(Scope(scope.vhost), timestamp(source.time), '--definitions-only')}",
             ExitCode.BAD_INPUT,
         )
 
@@ -236,12 +262,15 @@ def _require_compatible(backup: Backup, target: Target, *, messages: bool) -> No
         )
 
 
-def _hint(catalog: Catalog, target: Target, plan: Plan, scope: Scope) -> str:
+def _hint(remedies: Remedies, target: Target, source: Backup, known: Definitions, request: Request) -> str:
     """The newest backup may have been taken after the accident. Only the operator knows which deletion was one."""
-    source = plan.definitions_from
-    for earlier in islice(catalog.newest_first(source.time, cluster=source.cluster_id), SEARCHED_FOR_HINT):
+    scope = request.scope
+    # With --at, --force alone would also add another cluster's messages.
+    flags = ["--force"] * target.force + ["--definitions-only"] * (target.force or request.definitions_only)
+    for earlier in islice(remedies.catalog.newest_first(source.time, cluster=source.cluster_id), SEARCHED_FOR_HINT):
         with suppress(OperationError):
             missing = target.compare(earlier, scope.select(earlier.definitions())).create
-            if more := identities(missing) - identities(plan.create):
-                return f"To include objects deleted before this backup ({len(more)}): --at {timestamp(earlier.time)}"
+            if more := identities(missing) - identities(known):
+                command = remedies.command(scope, timestamp(earlier.time), *flags)
+                return f"To include objects deleted before this backup ({len(more)}): {command}"
     return ""

@@ -2,12 +2,15 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import datetime
+from functools import cached_property
 
 from rabbitmq_ec2.cluster.backup.archive import Queue
+from rabbitmq_ec2.cluster.backup.definitions import Definitions
 from rabbitmq_ec2.cluster.backup.findings import DEFINITION
 from rabbitmq_ec2.cluster.limits import DELAYED, DISCARD
-from rabbitmq_ec2.operations.backup.scope import Scope
+from rabbitmq_ec2.operations.backup.remedies import Remedies
+from rabbitmq_ec2.operations.backup.scope import Scope, queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
 from rabbitmq_ec2.operations.backup.target import Target, named
 from rabbitmq_ec2.operations.backup.transfer import Job, QueueState
@@ -23,9 +26,10 @@ class Replay:
     """The operator asked for them. Otherwise only a new cluster gets them, in virtual hosts not restored before."""
     running: bool
     """The cluster may be serving applications, so caps and pacing apply."""
+    remedies: Remedies
+    definitions_time: datetime
+    """The time of the backup that the definitions come from, which may be later."""
     attempt: int = 1
-    complete: Backup | None = None
-    """If the backup is partial, the last one before it that is not."""
     jobs: list[tuple[Job, int]] = field(default_factory=list)
     """Each with the number of messages that it has yet to go through."""
     earlier: int = 0
@@ -35,70 +39,105 @@ class Replay:
     gaps: list[str] = field(default_factory=list)
     """Both as in Plan."""
 
-    def plan(self, target: Target, created: set[Queue], at: datetime | None) -> None:
-        """`created`: the queues that the restore declares first. `at`: as the operator gave it."""
-        backup = self.backup
+    def plan(self, target: Target, create: Definitions, at: datetime | None) -> None:
+        """`create`: what the restore declares first. `at`: as the operator gave it."""
+        backup, created = self.backup, queues_of(create)
         for finding in filter(self.scope.concerns, backup.manifest.findings):
             if not finding.is_missing:
                 self.left_out.append(str(finding))
             elif finding.kind != DEFINITION and self._is_asked(target, finding.vhost):
-                self.gaps.append(f"{finding}; {self._earlier()}")
+                self.gaps.append(f"{finding}; {self.remedies.for_messages(finding, backup, self.scope)}")
         is_pinned = at is not None and timestamp(at) == timestamp(backup.time)
-        for job in self._jobs(target.queues | created):
-            self._consider(job, target, created, is_pinned=is_pinned)
+        after, existing = target.after(create), target.queues | created
+        for job in self._jobs():
+            if job.only and self._has_lost_route(job, after):
+                why = f"its route from {named(job.exchange or '')} was deleted after this backup"
+                self.gaps.append(f"{_line(job)} ({why}; to include it: {self.command(job)})")
+            elif not job.only or job.target in existing:
+                self._consider(job, target, created, is_pinned=is_pinned)
 
-    def _earlier(self) -> str:
-        if self.complete:
-            return f"to use the last complete backup, give --vhost, --queue and --at {timestamp(self.complete.time)}"
-        return earlier_backup(self.backup)
+    def command(self, job: Job | None = None, *, again: bool = False) -> str:
+        """The command that asks for one job's messages, or for all. `again`: even for those that were restored."""
+        scope = self.scope.narrowed((job.source[0], job.queue[1])) if job else self.scope
+        return self.remedies.command(scope, timestamp(self.backup.time), "--messages", attempt=self.attempt + again)
 
-    def _jobs(self, existing: set[Queue]) -> Iterator[Job]:
+    def unrouted(self, job: Job, count: int) -> str:
+        """The gap that delayed messages without a route leave."""
+        remedy = f"if they are for {named(job.only)}, bind it" if job.only else "declare and bind their queues"
+        return (
+            f"{count:,} delayed messages: {named(job.queue[0], job.exchange or '')} "
+            f"(the exchange had no route for them; {remedy}, then run: {self.command(job)})"
+        )
+
+    @cached_property
+    def _saved(self) -> Definitions:
+        return self.backup.definitions()
+
+    def _has_lost_route(self, job: Job, after: Definitions) -> bool:
+        then, now = (Scope(vhost, (job.queue[1],)) for vhost in (job.source[0], job.queue[0]))
+        is_older = self.backup.time < self.definitions_time
+        return is_older and job.exchange in then.route(self._saved) - now.route(after)
+
+    def _jobs(self) -> Iterator[Job]:
         scope, attempt = self.scope, f"attempt {self.attempt}" if self.attempt > 1 else ""
         for queue in self.backup.manifest.counts:
             if scope.has(queue) and queue[1] != DISCARD:
                 yield Job(self.backup, queue, scope.destination(queue), attempt=attempt)
-            elif scope.feeds(queue) and scope.destination(queue) in existing:
+            elif scope.feeds(queue):
                 for name in (name for name in scope.queues if not name.startswith(DELAYED)):
                     yield Job(self.backup, queue, scope.destination(queue), name, attempt)
 
     def _consider(self, job: Job, target: Target, created: set[Queue], *, is_pinned: bool) -> None:
-        queue, state = job.queue, target.queue(job.queue)
-        line = f"{'up to ' if job.only else ''}{job.total:,} {'delayed ' if job.only else ''}messages: {named(*queue)}"
+        queue, state, line = job.queue, target.queue(job.queue), _line(job)
         done = state.restores.get(job.key) if isinstance(state, QueueState) else None
-        at = timestamp(self.backup.time)
+        skipped = state.tallies.get(job.key, {}).get("skipped", 0) if isinstance(state, QueueState) else 0
         if state is None and queue not in created:
-            if not self.explicit or queue[1].startswith("amq."):
-                self.left_out.append(f"{line} (the queue was deleted since, or is server-named)")
-            else:
-                self.gaps.append(f"{line} (the queue was deleted after this backup; --at {at} includes it)")
-        elif done != job.total and not self._is_asked(target, queue[0]):
+            self._without_queue(job)
+        elif (done != job.total or skipped) and not self._is_asked(target, queue[0]):
             if done is None:
-                self.left_out.append(f"{line} (this cluster is not new, and may have delivered them; see --messages)")
+                why = "this cluster is not new, and may have delivered them"
+                self.left_out.append(f"{line} ({why}; to add them anyway: {self.command(job)})")
+            elif done == job.total:
+                self.gaps.append(self.unrouted(job, skipped))
             else:
-                self.gaps.append(f"{line} (an earlier restore stopped after {done:,}; --messages --at {at} resumes it)")
+                self.gaps.append(f"{line} (an earlier restore stopped after {done:,}; to resume: {self.command(job)})")
         elif isinstance(state, str):
             self.obstacles.append(f"{line} ({state})")
         elif done is None and not (self.explicit or target.is_untouched(queue)):
-            self.gaps.append(f"{line} (an earlier restore may have added them; --messages --at {at} adds them anyway)")
-        elif state and not done and (why := self._objection(state, is_begun=done == 0, is_pinned=is_pinned)):
+            self.gaps.append(
+                f"{line} (an earlier restore may have added them; to add them anyway: {self.command(job)})"
+            )
+        elif state and not done and (why := self._objection(job, state, is_begun=done == 0, is_pinned=is_pinned)):
             self.obstacles.append(f"{line} ({why})")
         else:
-            self.earlier += 0 if job.only else done or 0
-            if left := job.total - (done or 0):
+            settled = (done or 0) - skipped
+            self.earlier += 0 if job.only else settled
+            if left := job.total - settled:
                 self.jobs.append((job, left))
+
+    def _without_queue(self, job: Job) -> None:
+        name = job.queue[1]
+        what = "exchange" if name.startswith(DELAYED) else "queue"
+        if not self.explicit or (what == "queue" and name.startswith("amq.")):
+            self.left_out.append(f"{_line(job)} (the queue was deleted since, or is server-named)")
+        elif (job.source[0], name) not in queues_of(self._saved):
+            self.gaps.append(f"{_line(job)} (the backup lacks the {what}; declare it, then run: {self.command(job)})")
+        else:
+            why = f"the {what} was deleted after this backup"
+            # An exchange needs the bindings that lead from it, which --queue would leave out.
+            self.gaps.append(f"{_line(job)} ({why}; to include it: {self.command(job if what == 'queue' else None)})")
 
     def _is_asked(self, target: Target, vhost: str) -> bool:
         return self.explicit or not (self.running or target.was_restored(vhost))
 
-    def _objection(self, state: QueueState, *, is_begun: bool, is_pinned: bool) -> str:
+    def _objection(self, job: Job, state: QueueState, *, is_begun: bool, is_pinned: bool) -> str:
         if state.occupied and (state.is_stream or not self.running):
             return "they could push out live messages; delete the queue first, or use --into"
         # An --at in the future can select another backup the next time.
         if not (is_begun or is_pinned) and any(not key.startswith(str(self.backup)) for key in state.restores):
-            return f"it was restored from another backup; to add this one too, use --at {timestamp(self.backup.time)}"
+            return f"it was restored from another backup; to add this one too: {self.command(job)}"
         return ""
 
 
-def earlier_backup(backup: Backup) -> str:
-    """The remedy for something that a backup lacks."""
-    return f"the backup before it may have it: --at {timestamp(backup.time - timedelta(seconds=1))}"
+def _line(job: Job) -> str:
+    return f"{'up to ' if job.only else ''}{job.total:,} {'delayed ' if job.only else ''}messages: {named(*job.queue)}"

@@ -4,10 +4,16 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from rabbitmq_ec2.cluster.backup.definitions import Definitions
+from rabbitmq_ec2.operations.backup.dead_letters import spare_dead_letters
+from rabbitmq_ec2.operations.backup.expiry import Lease, Renewal
 from rabbitmq_ec2.operations.backup.plan import Plan, Request
+from rabbitmq_ec2.operations.backup.replay import Replay
+from rabbitmq_ec2.operations.backup.routes import upstream
+from rabbitmq_ec2.operations.backup.scope import of_vhost
 from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.backup.target import Target, named
-from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions, restore_messages
+from rabbitmq_ec2.operations.backup.transfer import Job, describe, restore_definitions, restore_messages
 from rabbitmq_ec2.settings.ebs import Ebs
 from rabbitmq_ec2.settings.efs import Efs
 
@@ -20,6 +26,8 @@ class Result:
 
     refused: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    gaps: list[str] = field(default_factory=list)
+    """As in Plan."""
 
 
 def default_mibps(storage: Efs | Ebs) -> float:
@@ -45,24 +53,15 @@ def apply(plan: Plan, target: Target, request: Request, mibps: float, say: Say) 
         at = timestamp(request.at) if request.at else ""
         target.record_start(scope.vhost, source, at, filter(scope.has, plan.replay.backup.manifest.counts))
     progress = _progress(say, "definitions restored", sum(map(len, plan.create.values())))
-    result = Result(restore_definitions(target.broker, plan.create, progress), list(plan.warnings))
-    if (replay := plan.replay) and replay.jobs:
-        progress = _progress(say, "messages restored", sum(left for _, left in replay.jobs))
-        jobs, pace = [job for job, _ in replay.jobs], mibps if replay.running and mibps else None
-        # Without its route, a delayed message would count as done, and a repetition would skip it.
-        if held := [job for job in jobs if job.only and _lacks_route(plan, job, result.refused)]:
-            result.refused += [f"messages: {_label(job)} (a binding or exchange is missing)" for job in held]
-        jobs = [job for job in jobs if job not in held]
-        for outcome in restore_messages(
-            target.broker, jobs, progress, running=replay.running, mibps=pace, sending=target.record_sending
-        ):
-            queue = _label(outcome.job)
-            if outcome.left:
-                result.refused.append(f"messages: {queue} ({outcome.left:,} are left: {outcome.reason})")
-            if outcome.uncertain:
-                result.warnings.append(f"a node failed, so up to {outcome.uncertain:,} messages are twice in {queue}")
-            if outcome.waiting:
-                say(f"{outcome.waiting:,} delayed messages still wait in the cluster, and were not added: {queue}")
+    result = Result(warnings=list(plan.warnings))
+    with Renewal(target.broker, plan.leases) as renewal:
+        for section, items in plan.create.items():
+            safe, unsafe = spare_dead_letters(target, {section: items})  # again, because the plan may be minutes old
+            result.refused += unsafe + restore_definitions(target.broker, safe, progress)
+        if plan.replay and plan.replay.jobs:
+            _send(plan.replay, _routable(plan, plan.replay, result), target, result, mibps, say)
+    if plan.replay:
+        _report_expiry(plan.replay, renewal.failed, result)
     is_recovery = not is_partial and source.cluster_id != target.cluster_id
     if plan.ends_recovery or (is_recovery and not (plan.obstacles or result.refused)):
         target.record_restore(scope.vhost)
@@ -73,9 +72,52 @@ def _label(job: Job) -> str:
     return named(*job.queue) + (f", from {named(job.source[1])}" if job.only else "")
 
 
-def _lacks_route(plan: Plan, job: Job, refused: list[str]) -> bool:
-    routes = tuple(f"{section}: {named(job.queue[0])} " for section in ("exchanges", "bindings"))
-    return any(line.startswith(routes) for line in plan.incomplete + refused)
+def _send(replay: Replay, jobs: list[Job], target: Target, result: Result, mibps: float, say: Say) -> None:
+    what = "processed" if any(job.exchange for job in jobs) else "restored"  # a delayed message may be skipped
+    progress = _progress(say, f"messages {what}", sum(left for _, left in replay.jobs))
+    pace = mibps if replay.running and mibps else None
+    for outcome in restore_messages(
+        target.broker, jobs, progress, running=replay.running, mibps=pace, sending=target.record_sending
+    ):
+        queue = _label(outcome.job)
+        if outcome.left:
+            result.refused.append(f"messages: {queue} ({outcome.left:,} are left: {outcome.reason})")
+        if outcome.unrouted and not (outcome.job.only and replay.scope.into):  # such a copy lacks the other queues
+            result.gaps.append(replay.unrouted(outcome.job, outcome.unrouted))
+        if outcome.uncertain:
+            result.warnings.append(f"a node failed, so up to {outcome.uncertain:,} messages are twice in {queue}")
+        if outcome.waiting:
+            say(f"{outcome.waiting:,} delayed messages still wait in the cluster, and were not added: {queue}")
+
+
+def _routable(plan: Plan, replay: Replay, result: Result) -> list[Job]:
+    """The jobs that can start. A delayed message that reached only some of its queues would count as done."""
+    failed = [line for line in plan.obstacles + result.refused if line.startswith("bindings: ")]
+    wanted, jobs = replay.scope.select(plan.definitions_from.definitions()), []
+    for job, left in replay.jobs:
+        if failed and job.exchange and job.exchange in _cut_off(of_vhost(wanted, job.queue[0]), failed):
+            result.refused.append(f"messages: {_label(job)} ({left:,} are left: a binding or exchange is missing)")
+        else:
+            jobs.append(job)
+    return jobs
+
+
+def _cut_off(wanted: Definitions, failed: list[str]) -> set[str]:
+    """The exchanges that lead to a binding which one of these lines names."""
+    sources = {f"{describe('bindings', item)} (": item["source"] for item in wanted["bindings"]}
+    broken = [source for label, source in sources.items() if any(line.startswith(label) for line in failed)]
+    return upstream(wanted, exchanges=broken)
+
+
+def _report_expiry(replay: Replay, failed: dict[Lease, float], result: Result) -> None:
+    jobs = {job.queue: job for job, _ in replay.jobs}
+    for lease, early in failed.items():
+        why = "its expiry timer was not restarted, which needs this release's plugin with its compatibility part"
+        if lease.queue in jobs and early >= lease.seconds - (lease.forwards_after or 0):
+            remedy = f"if it expires with them, run: {replay.command(jobs[lease.queue])}"
+            result.gaps.append(f"messages: {named(*lease.queue)} ({why}; {remedy})")
+        elif lease.queue in jobs:
+            result.warnings.append(f"{named(*lease.queue)} may expire early: {why}")
 
 
 def _progress(say: Say, what: str, total: int) -> Callable[[int], None]:

@@ -8,6 +8,7 @@ from rabbitmq_ec2.cluster.backup.definitions import IDENTITY, Definitions, has_t
 from rabbitmq_ec2.cluster.backup.findings import DEFINITION, Finding
 from rabbitmq_ec2.cluster.limits import DELAYED
 from rabbitmq_ec2.cluster.rotation import USERS
+from rabbitmq_ec2.operations.backup.routes import upstream
 
 
 def of_vhost(definitions: Definitions, vhost: str | None) -> Definitions:
@@ -58,8 +59,16 @@ class Scope:
         """Where a queue's messages go."""
         return self.into or queue[0], queue[1]
 
-    def concerns(self, finding: Finding) -> bool:
-        """Whether something that could not be read may be a part of this."""
+    def narrowed(self, queue: Queue) -> "Scope":
+        """Only this queue of the backup, with the same destination."""
+        return Scope(queue[0], (queue[1],), self.into)
+
+    def route(self, definitions: Definitions) -> set[str]:
+        """The exchanges from which a message can reach `queues`."""
+        return upstream(of_vhost(definitions, self.vhost), queues=self.queues)
+
+    def concerns(self, finding: Finding, route: Collection[str] = ()) -> bool:
+        """Whether something that could not be read may be a part of this, or of the exchanges in `route`."""
         if self.vhost not in (None, finding.vhost):
             return False
         if not self.queues:
@@ -67,15 +76,16 @@ class Scope:
         if finding.kind == DEFINITION:  # named as in message_backup_definitions.erl; a binding's destination is last
             section, _, name = finding.name.partition(": ")
             return finding.name == "all objects" or any(
-                (section, name) == ("queues", queue) or (section == "bindings" and name.endswith(f" {queue}"))
-                for queue in self.queues
+                (section, name) == (kind, end) or (section == "bindings" and name.endswith(f" {end}"))
+                for kind, ends in (("queues", self.queues), ("exchanges", route))
+                for end in ends
             )
         return self.has((finding.vhost, finding.name)) or self.feeds((finding.vhost, finding.name))
 
-    def is_in(self, definitions: Definitions) -> bool:
-        """Whether they have all of `queues`, or else any of an application's queues and exchanges."""
+    def is_in(self, definitions: Definitions, filled: Collection[Queue] = ()) -> bool:
+        """Whether they or `filled` have all of `queues`, or else any of an application's queues and exchanges."""
         if self.queues:
-            return {(self.vhost, name) for name in self.queues} <= queues_of(definitions)
+            return {(self.vhost, name) for name in self.queues} <= queues_of(definitions).union(filled)
         return has_topology(of_vhost(definitions, self.vhost))
 
     def select(self, definitions: Definitions) -> Definitions:
@@ -85,13 +95,13 @@ class Scope:
         return self._copy(found, selected) if self.into else selected
 
     def _of_queues(self, definitions: Definitions) -> Definitions:
-        """With their bindings, and the exchanges that those need."""
+        """With every exchange and binding on the way to them."""
+        sources = self.route(definitions)
         bindings = [
             item
             for item in definitions["bindings"]
-            if item["destination_type"] == "queue" and item["destination"] in self.queues
+            if item["destination"] in (self.queues if item["destination_type"] == "queue" else sources)
         ]
-        sources = {item["source"] for item in bindings}
         return {section: [] for section in IDENTITY} | {
             "exchanges": [
                 x for x in definitions["exchanges"] if x["name"] in sources or DELAYED + x["name"] in self.queues

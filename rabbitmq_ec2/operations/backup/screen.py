@@ -42,6 +42,7 @@ def plan_document(plan: Plan) -> dict[str, Any]:
         "definitions": [describe(section, item) for section, items in plan.create.items() for item in items],
         "messages": [{"vhost": queue[0], "queue": queue[1], "count": count} for queue, count in plan.messages.items()],
         "delayed_messages": _delayed(plan),
+        "expiring": _expiring(plan),
         "left_out": plan.left_out + plan.incomplete,
     }
 
@@ -57,22 +58,42 @@ def plan_lines(plan: Plan, target: Target) -> list[str]:
             for one in _delayed(plan)
         ]
     )
-    coming = []
-    for group in groups:
-        coming += group[:LISTED] + ([f"  and {len(group) - LISTED:,} more (see --json)"] if group[LISTED:] else [])
+    coming = [line for group in groups for line in _shortened(group)]
     return [
         f"Definitions: backup {plan.definitions_from}",
         *([f"Messages:    backup {plan.replay.backup}"] if plan.replay else []),
         "Will come back:",
-        *(f"  {line}" for line in coming or ["nothing is missing"]),
+        *(f"  {line}" for line in coming or ["nothing" if plan.incomplete else "nothing is missing"]),
         "Will not come back:",
         *(f"  {line}" for line in [*plan.incomplete, *plan.left_out, "exclusive and transient queues"]),
         *(f"warning: in the running cluster: {finding}" for finding in target.unreadable),
         *(f"warning: {line}" for line in plan.warnings),
+        *_about_expiry(plan),
         *_about_types(plan),
         *(_about_messages(plan.replay) if plan.replay else []),
         *([plan.hint] if plan.hint else []),
     ]
+
+
+def _shortened(lines: list[str]) -> list[str]:
+    return lines[:LISTED] + ([f"  and {len(lines) - LISTED:,} more (see --json)"] if lines[LISTED:] else [])
+
+
+def _expiring(plan: Plan) -> list[dict[str, Any]]:
+    return [
+        {"vhost": lease.queue[0], "queue": lease.queue[1], "seconds": lease.seconds}
+        for lease in plan.leases
+        if lease.forwards_after is None
+    ]
+
+
+def _about_expiry(plan: Plan) -> list[str]:
+    lines = [
+        f"warning: the queue {named(one['vhost'], one['queue'])} expires with its messages {one['seconds']:,.10g} s "
+        "after the restore, unless a consumer has returned by then"
+        for one in _expiring(plan)
+    ]
+    return _shortened(lines)
 
 
 def _about_types(plan: Plan) -> list[str]:
@@ -89,10 +110,11 @@ def _about_messages(replay: Replay) -> list[str]:
     if replay.earlier:
         lines.append(
             f"{replay.earlier:,} messages of this backup are already restored, and are not added again. "
-            f"If they were lost a second time, use --messages --attempt {replay.attempt + 1}."
+            f"If they were lost a second time: {replay.command(again=True)}"
         )
     if replay.scope.vhost and not any(map(replay.scope.has, replay.backup.manifest.counts)):
-        lines.append(f"The backup has no messages of {replay.scope}. If it is from after the accident, lower --at.")
+        what = "ready messages" if replay.jobs else "messages"
+        lines.append(f"The backup has no {what} of {replay.scope}. If it is from after the accident, lower --at.")
     return lines
 
 

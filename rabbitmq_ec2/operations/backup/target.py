@@ -7,8 +7,6 @@ from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from functools import cache
 
-import regex  # type: ignore[import-untyped]
-
 from rabbitmq_ec2.cluster.backup.archive import Queue
 from rabbitmq_ec2.cluster.backup.definitions import (
     IDENTITY,
@@ -30,6 +28,7 @@ from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.node_table import record
 from rabbitmq_ec2.cluster.rotation import USERS
+from rabbitmq_ec2.operations.backup.policies import may_match, policy_in
 from rabbitmq_ec2.operations.backup.scope import queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
 from rabbitmq_ec2.operations.backup.transfer import QueueState, describe, filled_queues, state_of
@@ -42,9 +41,6 @@ UNFINISHED = "global-parameters/internal_unfinished_restores"
 
 NEW_CLUSTER = timedelta(days=7)
 """For this long, or until it has been restored, a cluster prefers its predecessor's backups and accepts messages."""
-
-MATCH_SECONDS = 1.0
-"""The time limit for matching one name. A pattern that needs more is backtracking exponentially."""
 
 
 def named(*parts: str) -> str:
@@ -98,12 +94,16 @@ class Target:
         self.unreadable: list[Finding] = []
         """Live objects that the broker cannot list."""
         self.version, definitions = export(broker, self.unreadable.append)
-        self._live = Index(definitions)
+        self._definitions, self._live = definitions, Index(definitions)
         self.queues = queues_of(definitions)
         self._managed = {user["name"] for user in definitions["users"] if is_managed(user)}
         self._exchange_types = broker.exchange_types()
         self._keeps_types = broker.has(RESTORE_API)
         self._filled = cache(lambda vhost: filled_queues(broker, vhost))
+
+    def after(self, created: Definitions) -> Definitions:
+        """The cluster's definitions once these are added."""
+        return {section: items + created[section] for section, items in self._definitions.items()}
 
     def vhost(self, name: str) -> Item | None:
         """The virtual host's definition, if it exists."""
@@ -211,16 +211,14 @@ class Target:
             return "its arguments would change their types: deploy this release with the plugin's backup part"
         if section in ("policies", "parameters") and any(one.vhost == item["vhost"] for one in self.unreadable):
             return "it could overwrite a live one, because the virtual host cannot be listed completely"
-        if section != "policies" and item.get("component") != "operator_policy":
-            return ""
-        policy = dict(item.get("value", item))
-        if _DELETING.isdisjoint(dict(policy["definition"])) or not self.vhost(item["vhost"]):
+        policy = policy_in(section, item)
+        if not policy or _DELETING.isdisjoint(policy["definition"]) or not self.vhost(item["vhost"]):
             return ""
         try:
             filled = self._filled(item["vhost"])
         except Unreachable as error:
             return f"it could delete live messages, and the queues cannot be listed: {error}"
-        at_risk = next((name for name in filled if _may_match(policy["pattern"], name)), None)
+        at_risk = next((name for name in filled if may_match(policy["pattern"], name)), None)
         return f"it could delete live messages in {named(at_risk)}" if at_risk else ""
 
 
@@ -236,10 +234,3 @@ def _has_only_strings(item: Item) -> bool:
         key, text = name.encode(), str(value).encode()
         fields.append(len(key).to_bytes(2)[1:] + key + b"S" + len(text).to_bytes(4) + text)
     return len(table) == sum(map(len, fields)) and all(one in table for one in fields)
-
-
-def _may_match(pattern: str, name: str) -> bool:
-    try:
-        return bool(regex.search(pattern, name, timeout=MATCH_SECONDS))
-    except (regex.error, ValueError, OverflowError, RecursionError, TimeoutError):  # PCRE has more syntax
-        return True

@@ -22,6 +22,7 @@ from rabbitmq_ec2.cluster.backup.definitions import (
 from rabbitmq_ec2.cluster.backup.findings import printable
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.cluster.limits import DELAYED
 from rabbitmq_ec2.operations.backup.stored import Backup
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
@@ -37,6 +38,7 @@ BATCH_MESSAGES, BATCH_BYTES = 2000, 2 * 1024**2
 _REASONS = {
     "queue_is_full": "the queue is full; repeat the restore when it has room",
     "queue_is_full_or_unavailable": "the queue is full or unavailable",
+    "queue_not_found": "the queue does not exist",
     "resource_alarm": "a node has a memory or disk alarm",
     "over_budget": "the virtual host is over its budget; repeat the restore when its queues are shorter",
     "failed": "an error in RabbitMQ; see `rabbitmq-ec2 logs --service rabbitmq --env ENV`",
@@ -56,12 +58,29 @@ def restore_definitions(broker: Broker, definitions: Definitions, progress: Call
         for first in range(0, len(items), BATCH_DEFINITIONS):
             batch = items[first : first + BATCH_DEFINITIONS]
             for item in batch if _refusal(broker, "POST", path, {section: batch}) else ():
-                if reason := _refusal(broker, "POST", path, {section: [item]}):
+                reason = _refusal(broker, "POST", path, {section: [item]})
+                if path == DEFINITIONS_API and item.get("type") == "x-delayed-message":
+                    undone = _undo_half_declared(broker, item)
+                    reason = reason or undone
+                if reason:
                     # RabbitMQ quotes an invalid parameter, and a shovel's has passwords.
                     why = "invalid, or its plugin is not enabled" if section == "parameters" else reason
                     refused.append(f"{describe(section, item)} ({why})")
             progress(len(batch))
     return refused
+
+
+def _undo_half_declared(broker: Broker, exchange: Item) -> str:
+    """Up to release 0.6, a refused delayed exchange stays without its queue, and its virtual host cannot start again.
+
+    Returns the reason for the refusal, if the queue is missing.
+    """
+    vhost, name = exchange["vhost"], exchange["name"]
+    if state_of(broker, (vhost, DELAYED + name)):
+        return ""
+    if name not in (".", ".."):  # in a path, these would name something else
+        _refusal(broker, "DELETE", f"exchanges/{quoted(vhost)}/{quoted(name)}?if-unused=true", {})
+    return "its queue for delayed messages was refused; check the virtual host's max_queues"
 
 
 def filled_queues(broker: Broker, vhost: str) -> list[str]:
@@ -122,6 +141,11 @@ class Job:
         return f"{self.backup}{origin}{self.attempt and f' ({self.attempt})'}"
 
     @property
+    def exchange(self) -> str | None:
+        """The delayed exchange in which the messages were waiting, if any."""
+        return self.source[1].removeprefix(DELAYED) if self.source[1].startswith(DELAYED) else None
+
+    @property
     def total(self) -> int:
         """The messages to go through."""
         return self.backup.count(self.source)
@@ -141,6 +165,8 @@ class Outcome:
     """Messages that may have been added twice, in any call, because a node failed before it had counted them."""
     reason: str
     """Why some are left."""
+    unrouted: int = 0
+    """Delayed messages that were skipped because no queue would get them. A repetition looks at them again."""
 
 
 def restore_messages(
@@ -169,6 +195,7 @@ def restore_messages(
     def append(job: Job, first: int, data: bytes) -> None:
         body = {"backup": job.key, "first": first, "messages": base64.b64encode(data).decode(), "running": running}
         body["origins"] = [str(job.backup), *job.backup.marks(job.source)]
+        body["skip_unrouted"] = True
         if job.only is not None:
             body["via"] = (job.target or job.source)[1]
         if reason := _refusal(broker, "PUT", _path(job.queue, is_current=is_current), body):
@@ -187,14 +214,15 @@ def restore_messages(
     before = {job: tally(job, Counter()) for job in jobs}
     takers: dict[Queue, list[Job]] = defaultdict(list)
     for job in jobs:
-        if job not in refused and before[job]["position"] < job.total:
+        if job not in refused and (before[job]["position"] < job.total or before[job]["skipped"]):
             takers[job.source].append(job)
     for source, first, end, data in _joined(jobs[0].backup, takers) if takers else ():
         for job in takers[source]:
-            if job not in refused and end > (done := before[job]["position"]):
+            if job not in refused and (end > (done := before[job]["position"]) or before[job]["skipped"]):
                 began = time.monotonic()
                 append(job, first, data)
-                progress(0 if job in refused else end - max(first, done))
+                again = before[job]["skipped"] if end == job.total else 0
+                progress(0 if job in refused else max(0, end - max(first, done)) + again)
                 time.sleep(max(0.0, len(data) / (mibps * 1024**2) - (time.monotonic() - began)) if mibps else 0)
     return [_outcome(job, before[job], tally(job, before[job]), refused.get(job, "")) for job in jobs]
 
@@ -206,9 +234,11 @@ def _tally(broker: Broker, job: Job) -> Counter[str]:
 
 
 def _outcome(job: Job, before: Counter[str], after: Counter[str], reason: str) -> Outcome:
-    new, left = after - before, job.total - after["position"]
+    new, left = after - before, job.total - after["position"] + (after["skipped"] if reason else 0)
     reason = (reason or "the queue was deleted meanwhile") if left else ""
-    return Outcome(job, new["added"], new["waiting"], left, after["uncertain"], reason)
+    return Outcome(
+        job, new["added"], new["waiting"], left, after["uncertain"], reason, 0 if left else after["unrouted"]
+    )
 
 
 def _joined(backup: Backup, queues: Collection[Queue]) -> Iterator[tuple[Queue, int, int, bytes]]:

@@ -85,7 +85,8 @@ class Team:
         )  # fmt: skip
         self.state = take.take(host, MESSAGES)
         assert not self.state.error
-        return stored(file.getvalue(), next(TIMES))
+        self.content = file.getvalue()
+        return stored(self.content, next(TIMES))
 
     def definitions(self, found, vhost=None):
         """Its own, for this or another virtual host."""

@@ -17,6 +17,10 @@ RELEASE_0_5 = Path(__file__).with_name("9ba9afa.zip")
 """Written by that commit's node code, from the messages of RELEASE_0_4 and a finding. It adds the stream `raw`, whose
 two entries were encoded by hand as that commit's message_backup_stream.erl saves them. Never regenerate it."""
 
+RELEASE_0_6 = Path(__file__).with_name("4caf491.zip")
+"""Taken by that commit's plugin and node code: ready and delayed messages, and a job in a queue that expires. Never
+regenerate it."""
+
 
 def stored(content, time=datetime(2026, 1, 1, tzinfo=UTC), downloads=None):
     """`downloads` collects the size of each request."""

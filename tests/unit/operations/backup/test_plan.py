@@ -7,8 +7,6 @@ from types import SimpleNamespace
 from urllib.parse import parse_qs
 
 import pytest
-import typer
-from typer.testing import CliRunner
 
 from rabbitmq_ec2.cluster.backup.archive import MESSAGES
 from rabbitmq_ec2.cluster.backup.definitions import DEFINITIONS_API, RESTORE_API
@@ -20,6 +18,7 @@ from rabbitmq_ec2.settings.ebs import Ebs
 from rabbitmq_ec2.settings.load import load_environment
 from tests.releases import PROJECT
 from tests.unit.operations.backup import test_backups
+from tests.unit.operations.backup.printed import run_restore
 from tests.unit.operations.backup.test_backups import frame, queue
 
 cluster = test_backups.cluster
@@ -93,11 +92,9 @@ def restore(cluster, broker, monkeypatch):
     for module in (plan, target):
         monkeypatch.setattr(module, "datetime", SimpleNamespace(now=lambda _: cluster.clock.now()))
     cluster.deployment = deployment
-    app = typer.Typer()
-    app.command()(commands.restore)
 
     def run(*arguments):
-        done = CliRunner().invoke(app, [*arguments, "--from", "backups", "--json"], catch_exceptions=False)
+        done = run_restore(*arguments, "--from", "backups", "--json")
         return SimpleNamespace(**json.loads(done.stdout or "{}"), code=done.exit_code, said=done.stderr)
 
     return run

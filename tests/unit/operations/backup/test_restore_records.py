@@ -7,6 +7,7 @@ import pytest
 from rabbitmq_ec2.cluster.backup.definitions import RESTORE_API
 from rabbitmq_ec2.cluster.errors import Rejected
 from tests.unit.operations.backup import test_plan
+from tests.unit.operations.backup.printed import follow
 from tests.unit.operations.backup.test_backups import queue
 from tests.unit.operations.backup.test_plan import INVOICES, ONE_QUEUE, ORDERS, OTHER, SHOP, back_up
 
@@ -127,8 +128,7 @@ def test_a_restore_that_release_0_5_left_before_its_first_message_names_the_way_
     as_release_0_5(cluster, at)
     done = restore("--yes")
     assert (done.code, broker.depths()) == (4, {})
-    assert f"--messages {at.replace('=', ' ')} adds them" in done.incomplete[0]
-    assert (restore("--messages", at, "--yes").code, broker.depths()) == (0, ALL)
+    assert (follow(*done.incomplete), broker.depths()) == ([0] * 3, ALL)
 
 
 @pytest.mark.parametrize("release", ["0.5", "current"])
@@ -150,9 +150,8 @@ def test_after_a_week_a_repetition_fails_and_names_the_command_that_resumes(
     cluster.clock.sleep(2 * DAY)
     done = restore("--yes")
     assert (done.code, broker.depths()) == (4, {INVOICES: 2, OTHER: 2})
-    assert f"--force {at.replace('=', ' ')} resumes it" in done.incomplete[-1]
     assert "unfinished" not in restore().said
-    assert (restore("--force", at, "--yes").code, broker.depths()) == (0, ALL)
+    assert (follow(done.incomplete[-1]), broker.depths()) == ([0], ALL)
 
 
 def test_a_queues_own_progress_adds_no_message_unasked(cluster, restore, broker, at):
@@ -163,7 +162,7 @@ def test_a_queues_own_progress_adds_no_message_unasked(cluster, restore, broker,
     broker.full = set()
     done = restore(SHOP, at, "--yes")
     assert (done.code, broker.depths()) == (4, {})
-    assert f"--messages {at.replace('=', ' ')} resumes it" in done.incomplete[0]
+    assert (follow(*done.incomplete), broker.depths()) == ([0], {ORDERS: 2})
 
 
 def test_messages_that_were_asked_for_once_are_not_added_by_a_later_plain_restore(cluster, restore, broker, at):
@@ -216,6 +215,32 @@ def test_force_without_a_time_refills_no_queue_from_an_unfinished_recovery(clust
         as_release_0_5(cluster, at)
     lose_shop(cluster, broker, 3)
     assert (restore(SHOP, "--force", "--yes").code, broker.depths()) == (4, {})
+
+
+@pytest.mark.parametrize("scope", [(), (SHOP,)])
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_force_needs_a_time_even_if_only_the_dead_cluster_has_a_backup(
+    cluster, restore, broker, at, scope, is_finished
+):
+    replace_cluster(cluster)
+    broker.full = set() if is_finished else {ORDERS}
+    restore("--yes")
+    broker.full, broker.states, cluster.definitions["queues"] = set(), {}, []
+    for _ in range(2):
+        restore(*scope, "--force", "--yes")
+        assert broker.depths() == {}
+    assert (restore(*scope, "--force", at, "--yes").code, broker.depths()[INVOICES]) == (0, 2)
+
+
+def test_a_record_of_release_0_6_resumes_and_refills_no_queue_that_it_had_begun(cluster, restore, broker, at):
+    replace_cluster(cluster)
+    time = at.removeprefix("--at=")
+    recovery = {"vhost": None, "cluster_id": "old", "time": time, "at": "", "since": time}
+    recovery["untouched"] = ['["/", "other"]', '["shop", "orders"]']
+    cluster.api[UNFINISHED] = {"value": {"recoveries": [recovery]}}
+    done = restore("--yes")
+    assert (done.code, broker.depths()) == (4, {ORDERS: 2, OTHER: 2})
+    assert (follow(*done.incomplete), broker.depths()) == ([0], ALL)
 
 
 def test_a_recovery_with_force_resumes(cluster, restore, broker, at):
