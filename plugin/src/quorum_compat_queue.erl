@@ -3,7 +3,7 @@
 %% A queue keeps the state layout of its oldest member's series, and Ra does not catch an error in a consistent query:
 %% the leader would crash. So the consistent query here ignores the state, and a local query, which Ra catches, follows it.
 -module(quorum_compat_queue).
--export([is_of_probe/1, lookup/1, query/2, ask/4, confirm_leader/2, applied/2, command/2, insist/2]).
+-export([is_of_probe/1, lookup/1, leader/1, query/2, ask/4, confirm_leader/2, applied/2, command/2, insist/2]).
 %% For Ra, and for the boot check
 -export([answer/4, make/1]).
 

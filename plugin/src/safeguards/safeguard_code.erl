@@ -15,9 +15,9 @@
                              {requires, pre_boot},
                              {enables, kernel_ready}]}).
 
--define(GUARDS, [quorum_votes, safeguard_declarations, safeguard_messages, safeguard_priorities, safeguard_redeliveries,
-                 safeguard_registration, safeguard_replicas, safeguard_stomp, safeguard_supervisors, safeguard_timers,
-                 safeguard_values]).
+-define(GUARDS, [quorum_votes, safeguard_cycles, safeguard_declarations, safeguard_messages, safeguard_priorities,
+                 safeguard_redeliveries, safeguard_registration, safeguard_replicas, safeguard_stomp, safeguard_supervisors,
+                 safeguard_timers, safeguard_values]).
 
 %% The guards for the installed RabbitMQ and the enabled parts.
 guards() ->
