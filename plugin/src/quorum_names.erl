@@ -4,7 +4,7 @@
 %% fails the second declaration only if all of the first queue's replicas run. It replaces any that is stopped.
 -module(quorum_names).
 -include_lib("rabbit_common/include/resource.hrl").
--export([declare/2, check/1, is_shared/1]).
+-export([declare/2, is_shared/1]).
 
 %% Milliseconds for the metadata store, as RabbitMQ allows it, and for a peer.
 -define(FENCE, 30000).
@@ -25,9 +25,6 @@ declare(QName, Declare) ->
             end;
         Result -> Result
     end.
-
-%% `ok`, or the refusal that a declaration would get.
-check(QName) -> unless_taken(QName, fun() -> ok end).
 
 %% Whether another queue has this queue's internal name, as far as this node knows. Release 0.5 let that happen.
 is_shared(QName) -> rivals(QName) =/= [].

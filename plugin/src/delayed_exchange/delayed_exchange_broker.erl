@@ -60,6 +60,8 @@ unregister() ->
 description() -> [{name, ?TYPE}, {description, <<"Delayed messages, replicated">>}].
 serialise_events() -> false.
 
+%% The delay queue is declared before the exchange is recorded, so that a refusal leaves nothing behind. If the exchange
+%% then fails, remove_if_unused/1 deletes the queue.
 validate(#exchange{name = Name} = X) ->
     case inner_type(X) of
         T when T =:= undefined; T =:= ?TYPE ->
@@ -67,15 +69,17 @@ validate(#exchange{name = Name} = X) ->
                                        "exchange type other than x-delayed-message", []);
         T ->
             _ = rabbit_exchange:check_type(T),
-            raise(reported(Name, quorum_names:check(queue_of(Name)))),
-            (inner(X)):validate(X)
+            ok = (inner(X)):validate(X),
+            has_queue(Name) orelse ensure_queue(Name),
+            ok
     end.
 
-%% The delay queue must exist before the client gets declare-ok, because it may publish at once. A virtual host also
-%% calls this when it starts, which a taken name must not prevent.
+%% The queue that validate/1 found may have been deleted as unused since. A virtual host also calls this when it starts,
+%% and stays down if it fails. The first delayed publish declares a queue that is still missing, or is refused.
 create(Serial, #exchange{name = Name} = X) ->
-    _ = ensure_queue(Name),
-    (inner(X)):create(Serial, X).
+    try (inner(X)):create(Serial, X), ensure_queue(Name), ok
+    catch _:Reason -> logger:warning("Could not prepare ~0p for delayed messages: ~0p", [Name, Reason])
+    end.
 
 validate_binding(X, B) ->
     maybe
@@ -95,11 +99,15 @@ route(X, Msg) -> route(X, Msg, #{}).
 route(#exchange{name = Name} = X, Msg, Options) ->
     case is_delayed(Msg) of
         false -> route_now(inner_type(X), X, Msg, Options);
-        true -> has_queue(Name) orelse raise(ensure_queue(Name)), [queue_of(Name)]
+        true -> has_queue(Name) orelse ensure_queue(Name), [queue_of(Name)]
     end.
 
 route_now(<<"topic">>, #exchange{name = Name}, Msg, _) -> delayed_exchange_topic:route(Name, mc:routing_keys(Msg));
-route_now(_, X, Msg, Options) -> (inner(X)):route(X, Msg, Options).
+route_now(Type, X, Msg, Options) ->
+    case inner(X) of
+        rabbit_exchange_type_invalid -> rabbit_exchange_type_invalid:route(X#exchange{type = Type}, Msg, Options); % names it
+        Module -> Module:route(X, Msg, Options)
+    end.
 
 inner_type(#exchange{arguments = Args}) ->
     case rabbit_misc:table_lookup(Args, <<"x-delayed-type">>) of
@@ -107,9 +115,11 @@ inner_type(#exchange{arguments = Args}) ->
         _ -> undefined
     end.
 
+%% The type's plugin may have been removed. RabbitMQ's stand-in for that case accepts everything but a message.
 inner(X) ->
-    {ok, Module} = rabbit_registry:lookup_module(exchange, rabbit_registry:binary_to_type(inner_type(X))),
-    Module.
+    try {ok, Module} = rabbit_registry:lookup_module(exchange, rabbit_registry:binary_to_type(inner_type(X))), Module
+    catch error:_ -> rabbit_exchange_type_invalid
+    end.
 
 %% The management API shows these with the exchange. `messages_delayed` is named as in the archived plugin.
 info(X) -> info(X, [messages_delayed, last_delayed_at, delayed_late_ms]).
@@ -178,8 +188,7 @@ is_delay_queue(_) -> false.
 
 has_queue(XName) -> rabbit_amqqueue:exists(queue_of(XName)).
 
-%% Takes the lock even if the queue exists, because remove_if_unused/1 may be deleting it. Returns the refusal if
-%% the queue's name is taken, and raises any other failure.
+%% Takes the lock even if the queue exists, because remove_if_unused/1 may be deleting it. Raises an AMQP error.
 ensure_queue(XName) -> locked(XName, fun() -> has_queue(XName) orelse declare_queue(XName) end).
 
 declare_queue(#resource{virtual_host = VHost} = XName) ->
@@ -195,7 +204,10 @@ declare_queue(#resource{virtual_host = VHost} = XName) ->
              end,
     case Result of
         {New, _} when New =:= new; New =:= existing -> delayed_exchange_manager:look();
-        {protocol_error, precondition_failed, _, _} -> reported(XName, Result);
+        {error, queue_limit_exceeded, Format, Values} -> rabbit_misc:precondition_failed(Format, Values);
+        {protocol_error, precondition_failed, Format, Values} ->
+            plugin_parts:report("~ts cannot get its queue for delayed messages; " ++ Format, [rabbit_misc:rs(XName) | Values]),
+            rabbit_misc:precondition_failed(Format, Values);
         Other -> rabbit_misc:protocol_error(resource_error, "~ts has no queue for delayed messages: ~0p",
                                             [rabbit_misc:rs(XName), Other])
     end.
@@ -206,14 +218,6 @@ probe_arguments(XName) ->
                  Argument <- [{<<"x-quorum-initial-group-size">>, long, 1},
                               {<<"x-queue-leader-locator">>, longstr, <<"client-local">>},
                               {<<"x-max-length">>, long, 10}]].
-
-reported(XName, {protocol_error, precondition_failed, Format, Args} = Refusal) ->
-    plugin_parts:report("~ts cannot get its queue for delayed messages; " ++ Format, [rabbit_misc:rs(XName) | Args]),
-    Refusal;
-reported(_, Result) -> Result.
-
-raise({protocol_error, Kind, Format, Args}) -> rabbit_misc:protocol_error(Kind, Format, Args);
-raise(_) -> ok.
 
 %% The delay queues whose leader is on this node. Under a shared name, the messages may be another team's.
 led_queues() ->

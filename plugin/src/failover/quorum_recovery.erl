@@ -13,6 +13,11 @@
 -define(WORKERS, 8).
 
 start_replicas() ->
+    try start_concurrently()
+    catch _:Reason -> logger:warning("Quorum queues are recovered one at a time: ~0p", [Reason])
+    end.
+
+start_concurrently() ->
     plugin_parts:runs(?MODULE) andalso quorum_votes:prioritize(),
     Queues = [Queue || plugin_parts:runs(?MODULE), not rabbit:is_booted(),
                        Queue <- rabbit_amqqueue:list_local_quorum_queues(), not quorum_names:is_shared(amqqueue:get_name(Queue))],
