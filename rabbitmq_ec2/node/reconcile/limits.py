@@ -13,6 +13,7 @@ from rabbitmq_ec2.cluster.applied_objects import Key
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.declarations import VirtualHost
 from rabbitmq_ec2.cluster.errors import Rejected
+from rabbitmq_ec2.cluster.held_dead_letters import Change, require_kept
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.limits import (
     CLASSIC_QUEUES,
@@ -110,6 +111,7 @@ def _apply_limits(broker: Broker, vhost: str, wanted: Mapping[str, Policy], foun
 def _remove_delivery_limits(broker: Broker, vhost: str, wanted: Mapping[str, Policy], found: Policies) -> None:
     for owner, name in found:
         if owner == vhost and name.startswith(DELIVERY_LIMIT) and name not in wanted:
+            require_kept(broker, vhost, [Change("operator-policies", name, None)])
             broker.change("DELETE", f"operator-policies/{quoted(vhost)}/{quoted(name)}", None)
             log.info("virtual host %s: removed operator policy %s", vhost, name)
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.cluster.held_dead_letters import Change, require_kept
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.limits import Policies, Policy
 from rabbitmq_ec2.node.reconcile.run import Run
@@ -32,5 +33,7 @@ def missing_policies(found: Policies, vhost: str, wanted: Mapping[str, Policy]) 
 
 
 def set_policy(broker: Broker, kind: str, vhost: str, name: str, policy: Policy) -> None:
+    if kind == "policies":  # the cluster's operator policies keep reject-publish
+        require_kept(broker, vhost, [Change(kind, name, policy)])
     broker.change("PUT", f"{kind}/{quoted(vhost)}/{quoted(name)}", policy)
     log.info("virtual host %s: set %s %s", vhost, kind, name)

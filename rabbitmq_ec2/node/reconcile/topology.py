@@ -13,6 +13,7 @@ from rabbitmq_ec2.cluster.applied_objects import HOLD_MESSAGES, Key
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.declarations import Declarations
 from rabbitmq_ec2.cluster.errors import Rejected
+from rabbitmq_ec2.cluster.held_dead_letters import Change, require_kept
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.node_table import Item
 from rabbitmq_ec2.node.reconcile.run import Run
@@ -88,6 +89,8 @@ class Topology:
                 found = self._found[key]
                 suffix = f"/{quoted(found['properties_key'])}" if key.kind == "bindings" else ""
                 with run.attempt(vhost=key.vhost):
+                    if key.kind == "policies":
+                        require_kept(run.broker, key.vhost, [Change(key.kind, key.name, None)])
                     run.broker.change("DELETE", _path(key, found) + suffix, None)
                     run.ledger.owned.remove(key)
                     log.info("virtual host %s: deleted %s %s", key.vhost, key.kind, key.name)
@@ -104,6 +107,8 @@ class Topology:
         found = self._found.get(key)
         if found and key.kind == "vhosts":
             body = {**body, "tags": ",".join(found.get("tags") or ())}  # a PUT without them would clear them
+        if key.kind == "policies":
+            require_kept(run.broker, key.vhost, [Change(key.kind, key.name, body)])
         run.broker.change("POST" if key.kind == "bindings" else "PUT", _path(key, body), body, CHANGE_SECONDS)
         if found and key.kind in ("queues", "exchanges"):
             self._equivalent[key] = found

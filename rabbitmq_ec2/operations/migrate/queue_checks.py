@@ -32,14 +32,14 @@ def overridden_limits(case: Case) -> Iterator[Finding]:
         cap = arguments.get("x-max-length", arguments.get("x-max-length-bytes"))
         if cap is not None and "x-overflow" not in arguments and settings.get("x-overflow") in (None, "drop-head"):
             text = f"queue {place[1]} drops its oldest messages above {cap}; the target rejects new ones instead"
-            remedy = "To keep the newest, declare it with x-overflow drop-head or set an operator policy."
+            remedy = "To keep the newest, declare it with x-overflow drop-head, or see docs/queues.md#opt-out."
             yield Finding("unknown", case.owners(place), text, remedy)
         if most and not 0 <= (asked := arguments.get("x-delivery-limit", 0)) <= most:
             text = f"queue {place[1]} has delivery limit {asked}; the target lowers it to {most}"
             yield Finding("unknown", case.owners(place), text, "Set an operator policy for it (docs/queues.md).")
         if (exchange := arguments.get("x-dead-letter-exchange")) and (place[0], exchange) not in routed:
             text = f"queue {place[1]} dead-letters to {exchange}, which has no binding; the target keeps such messages"
-            remedy = "Bind a queue to it, or set a policy with dead-letter-strategy at-most-once."
+            remedy = "Bind a queue to it. To drop them as the source does, bind the target's queue dead-letter.discard."
             yield Finding("unknown", case.owners(place), text, remedy)
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Literal
 
-from rabbitmq_ec2.cluster import limits, listings
+from rabbitmq_ec2.cluster import held_dead_letters, limits, listings
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import MANAGED
@@ -182,6 +182,9 @@ def apply(broker: Broker, missing: Sequence[Item]) -> dict[Item, str]:
 
     def make(item: Item) -> None:
         try:
+            if item.kind == "policy":
+                change = held_dead_letters.Change("policies", item.name, item.body)
+                held_dead_letters.require_kept(broker, item.vhost, [change])
             broker.change(item.method, item.path, item.body, timeout=LIMIT_SECONDS)
         except (Rejected, ServerError) as error:
             refused[item] = str(error)

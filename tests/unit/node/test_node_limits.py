@@ -37,6 +37,7 @@ class Api:
             on(f"GET /api/{kind}", lambda kind=kind: self.found[kind])
         for path, vhost in (("%2F", "/"), ("orders", "orders")):
             on(f"GET /api/queues/{path}", [])
+            on(f"GET /api/held-dead-letters/{path}", [])
             self._accept(
                 f"PUT /api/permissions/{path}/administrator", lambda _, vhost=vhost: self.permitted.append(vhost)
             )
