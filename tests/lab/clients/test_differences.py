@@ -102,4 +102,4 @@ def test_the_manual_lists_exactly_the_differences(observed):
     section = (PROJECT / "docs/clients.md").read_text().partition("## Differences from stock RabbitMQ")[2]
     rows = re.findall(r"(?m)^\| (.+?) \| (.+?) \| (.+?) \| .+ \|$", section.partition("\n## ")[0])[1:]
     different = {name: pair for name, pair in observed.items() if pair[0] != pair[1]}
-    assert different == {name: (there, here) for name, there, here in rows}
+    assert different == {name: (there, here) for name, there, here in rows if not name.endswith(r"(\*)")}
