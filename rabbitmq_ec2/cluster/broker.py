@@ -101,6 +101,15 @@ class Broker:
         """Whether each cluster member is running, by RabbitMQ node name."""
         return {item["name"]: bool(item.get("running")) for item in self.get(f"nodes?{_NO_STATISTICS}", list)}
 
+    def stopped_virtual_hosts(self) -> set[tuple[str, str]]:
+        """Each virtual host that does not run on a running node, with that node's name without `rabbit@`."""
+        return {
+            (item["name"], member.partition("@")[2])
+            for item in self.get(f"vhosts?{_NO_STATISTICS}&columns=name,cluster_state", list)
+            for member, state in dict(item.get("cluster_state") or {}).items()
+            if state == "stopped" and "name" in item
+        }
+
     def partitions(self, name: str) -> list[str]:
         """The nodes from which the node `name` reports a partition. Always empty with Khepri."""
         nodes = self.get("nodes?columns=name,partitions", list)

@@ -68,6 +68,10 @@ WITHOUT_LEADER, WITHOUT_MEMBER = "QueuesWithoutLeader", "QueuesWithoutMember"
 """Quorum queues, whether their nodes are down or only their processes have exited."""
 CRASHED = "CrashedQueues"
 """See `health.crashed_queues`. These queues count in neither WITHOUT_LEADER nor WITHOUT_MEMBER."""
+STUCK_DEAD_LETTERS = "QueuesWithStuckDeadLetters"
+"""Quorum queues with a dead letter that no target has accepted for a minute."""
+STOPPED_VHOSTS = "StoppedVirtualHosts"
+"""Virtual hosts that have been stopped on this node for a minute, although its broker runs."""
 DEGRADED_TIME = "TimeSinceWhole"
 """Seconds since all nodes ran and every quorum queue had a leader and all its members. 0 while that holds."""
 LONGEST_QUEUE = "LongestQueue"
@@ -91,6 +95,8 @@ OF_CLUSTER = {
     WITHOUT_LEADER: "Count",
     WITHOUT_MEMBER: "Count",
     CRASHED: "Count",
+    STUCK_DEAD_LETTERS: "Count",
+    STOPPED_VHOSTS: "Count",
     DEGRADED_TIME: "Seconds",
     LONGEST_QUEUE: "Count",
     QUEUES: "Count",

@@ -141,3 +141,5 @@ class QueueReport:
     """The longest of the queues that it leads: `vhost`, `name` and `messages`."""
     unfinished: Sequence[str] = ()
     """A message with a remedy for each unfinished secret rotation."""
+    stopped_virtual_hosts: Sequence[str] = ()
+    """Those that have been stopped on this node for a minute."""

@@ -365,6 +365,18 @@ def _reserves(alarms: Alarms, measures: Measures) -> Sequence[cloudwatch.IAlarm]
             measures.cluster(names.CRASHED), ">", 0, minutes=5, no_data=SILENCE_IS_FINE,
         ),
         alarms.on(
+            "stopped-virtual-host",
+            "A virtual host is stopped on a running node, which refuses its clients.",
+            measures.cluster(names.STOPPED_VHOSTS), ">", 0, minutes=2, no_data=SILENCE_IS_FINE,
+            spare_minutes=RESTART_MINUTES,
+        ),
+        alarms.on(
+            "stuck-dead-letters",
+            "A queue cannot deliver its dead letters: retries stop, and the queue fills up.",
+            measures.cluster(names.STUCK_DEAD_LETTERS), ">", 0, minutes=15, no_data=SILENCE_IS_FINE,
+            spare_minutes=LEADER_CHANGE_MINUTES,
+        ),
+        alarms.on(
             "many-queues",
             "The cluster has so many queues that recovery from a node loss is at risk.",
             measures.cluster(names.QUEUES, "Sum"), ">", measures.environment.queue_alarm_threshold,

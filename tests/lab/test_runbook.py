@@ -306,4 +306,8 @@ def test_an_applications_events_and_dead_letters_are_repaired(operator, lab):
 
 
 def test_no_command_was_left_out(operator):
-    assert COMMANDS - operator.has_run == NOT_RUN
+    """test_stuck_teams.py and apart/test_shared_names.py cover three sections."""
+    sections = (PROJECT / "docs/runbook.md").read_text().split("\n## ")
+    others = ("Stuck dead letters", "Stopped virtual host", "Queues that share a name")
+    own = "".join(section for section in sections if not section.startswith(others))
+    assert {command for command in COMMANDS - operator.has_run if command in own} == NOT_RUN

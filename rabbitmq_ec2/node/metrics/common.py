@@ -23,6 +23,7 @@ from rabbitmq_ec2.node.metrics.backups import backup_overdue
 from rabbitmq_ec2.node.metrics.own import RECENT_SECONDS, Values
 from rabbitmq_ec2.node.metrics.prometheus import QueueSize
 from rabbitmq_ec2.node.metrics.rotations import Rotations
+from rabbitmq_ec2.node.metrics.teams import TeamFaults
 
 
 class CommonMetrics:
@@ -30,7 +31,7 @@ class CommonMetrics:
 
     def __init__(self, host: Host) -> None:
         self._host, self._replicated_at = host, ""
-        self._rotations = Rotations(host)
+        self._rotations, self._teams = Rotations(host), TeamFaults(host)
         self._started_at = host.clock.stamp()
         self._led: Sequence[QueueSize] = ()
         self._declared: Declarations | None = None
@@ -46,6 +47,7 @@ class CommonMetrics:
         values = {**self._sizes(queues), **self._members(), names.QUEUES: float(len(queues))}
         values.update(backup_overdue(self._host, self._started_at))
         values.update(self._lock())
+        values.update(self._teams.read())
         values[names.TASK_FAILING_TIME] = self._host.task_failures.longest_seconds()
         unfinished = self._rotations.unfinished()
         values[names.UNFINISHED_ROTATIONS] = float(len(unfinished))
@@ -126,7 +128,7 @@ class CommonMetrics:
         host, table = self._host, self._host.table
         sizes = [{"vhost": queue.vhost, "name": queue.name, "messages": queue.messages} for queue in queues]
         longest = sorted(sizes, key=itemgetter("messages"), reverse=True)[: names.RANKS]
-        mine = QueueReport(host.clock.stamp(), self._replicated_at, longest, unfinished)
+        mine = QueueReport(host.clock.stamp(), self._replicated_at, longest, unfinished, self._teams.stopped)
         try:
             table.put(f"queues/{host.node}", asdict(mine))
             items = [table.get(f"queues/{peer}") for peer in host.peers]

@@ -26,6 +26,7 @@ from rabbitmq_ec2.operations.preflight.run import preflight
 from rabbitmq_ec2.operations.preflight.screen import show as show_preflight
 from rabbitmq_ec2.operations.preflight.target import Target
 from rabbitmq_ec2.operations.status.screen import node_table, summary, summary_lines
+from rabbitmq_ec2.operations.status.virtual_hosts import closing_warnings
 from rabbitmq_ec2.settings.load import load_environment, warnings
 
 artifacts = typer.Typer(no_args_is_help=True, help="Manage the installation files in the cluster's artifact bucket.")
@@ -66,6 +67,8 @@ def deploy(
     console.print()
     for line in summary_lines(shown):
         console.print(line, soft_wrap=True)
+    for warning in closing_warnings(Deployment(environment)):
+        console.print(f"warning: {warning}", style="yellow", soft_wrap=True)
 
 
 @reported

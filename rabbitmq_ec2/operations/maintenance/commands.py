@@ -30,6 +30,7 @@ from rabbitmq_ec2.operations.maintenance.replace import (
 )
 from rabbitmq_ec2.operations.maintenance.replace import roll as replace_one_by_one
 from rabbitmq_ec2.operations.status.survey import survey
+from rabbitmq_ec2.operations.status.virtual_hosts import closing_warnings
 
 node_commands = typer.Typer(no_args_is_help=True, help="Terminate, rebuild or release one node.")
 lock_commands = typer.Typer(
@@ -70,7 +71,9 @@ def roll(
     say(f"to resume after an interruption: rabbitmq-ec2 roll --env {env} --yes {again}")
     done = [node.name for node in replace_one_by_one(deployment, since=begun, only_outdated=only_outdated, say=say)]
     wait_until_safe(deployment, say)
-    show({"replaced": done}, as_json, [f"replaced: {', '.join(done) or 'nothing'}; the cluster is healthy"])
+    warnings = closing_warnings(deployment)
+    result = f"replaced: {', '.join(done) or 'nothing'}{'' if warnings else '; the cluster is healthy'}"
+    show({"replaced": done, "warnings": warnings}, as_json, [result, *(f"warning: {line}" for line in warnings)])
 
 
 @node_commands.command("terminate")

@@ -21,10 +21,10 @@ REPLACED_LIMIT_SECONDS = 3600.0
 
 POLL_SECONDS = 2.0
 
-OF_APPLICATIONS = ("-held-messages:", "-full-queue:", "-many-queues:", "-crashed-queues:")
+OF_APPLICATIONS = ("-held-messages:", "-full-queue:", "-many-queues:", "-crashed-queues:", "-stuck-dead-letters:")
 """Alarms about what applications do with their messages. They speak against no replacement."""
 
-OF_SELF_CHECKS = ("-probe-failing:", "-agent-task-failing:", "-maintenance-lock-held:")
+OF_SELF_CHECKS = ("-probe-failing:", "-agent-task-failing:", "-maintenance-lock-held:", "-stopped-virtual-host:")
 """Alarms whose fix may be a replacement. The lock is an objection for as long as it is held."""
 
 OF_ROTATIONS = ("-rotation-function:", "-unfinished-rotation:")

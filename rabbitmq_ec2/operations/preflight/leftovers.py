@@ -13,7 +13,7 @@ ALARMS = (
     *("queues-without-leader", "not-whole", "consul-leader", "memory", "full-queue", "held-messages", "file-handles"),
     *("probe-failing", "agent-task-failing", "maintenance-lock-held"),
     *("local-disk", "delayed-messages-late", "failed-rotation", "rotation-function", "unfinished-rotation"),
-    *("ebs-", "stale-backup", "many-queues", "crashed-queues"),
+    *("ebs-", "stale-backup", "many-queues", "crashed-queues", "stopped-virtual-host", "stuck-dead-letters"),
 )
 """How alarms' names go on after the cluster's. Another cluster's may begin with this one's name."""
 

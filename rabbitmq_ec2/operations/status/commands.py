@@ -1,12 +1,13 @@
 """`rabbitmq-ec2 status`, `password` and `authority`."""
 
 import json
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Annotated
 
 import typer
 
 from rabbitmq_ec2 import installation
+from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.left_out import left_out_guards
 from rabbitmq_ec2.custom_resources.version_check import is_older
 from rabbitmq_ec2.operations.cli import Env, Json, console, reported
@@ -21,6 +22,7 @@ from rabbitmq_ec2.operations.status.screen import status_screen, summary, summar
 from rabbitmq_ec2.operations.status.survey import survey
 from rabbitmq_ec2.operations.status.teams import TeamUse, team_status, team_table
 from rabbitmq_ec2.operations.status.unlistable import unlistable_warnings
+from rabbitmq_ec2.operations.status.virtual_hosts import stopped_virtual_hosts
 from rabbitmq_ec2.settings.support import support_warnings
 
 
@@ -39,6 +41,10 @@ def status(env: Env = "local", as_json: Json = False) -> None:
     teams: list[TeamUse] = []
     if seen.broker:
         broker = broker_of(deployment)
+        try:
+            seen = replace(seen, stopped_virtual_hosts=stopped_virtual_hosts(broker))
+        except Unreachable as error:
+            seen = replace(seen, missing=[*seen.missing, f"virtual hosts cannot be listed: {error}"])
         connections, skew = connection_status(broker, seen.broker.running)
         teams, refusals = team_status(broker)
         warnings += left_out_guards(seen.broker.plugin)

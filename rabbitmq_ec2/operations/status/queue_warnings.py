@@ -6,13 +6,11 @@ from typing import Any
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.health import named
+from rabbitmq_ec2.cluster.held_dead_letters import RUNBOOK, STUCK_SECONDS, held_dead_letters
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
 
-DEAD_LETTERS_IN_FLIGHT = 32
-"""A queue forwards this many at once (`dead_letter_worker_consumer_prefetch`). As many unroutable ones stop it."""
-
 DEAD_LETTER_SHARE = 0.5
-"""The share of a dead-letter queue's limit at which `status` warns.
+"""The share of a queue's limit from which `status` says how much of it the waiting dead letters take.
 
 Waiting dead letters count toward it, so a few can fill a small queue.
 """
@@ -38,8 +36,12 @@ def queue_warnings(broker: Broker) -> list[str]:
         queues = broker.get(f"queues/detailed?columns={_COLUMNS}&msg_rates_age={STALL_SECONDS}&msg_rates_incr=5", list)
         policies = {(item["vhost"], item["name"]): item["definition"] for item in broker.get("policies", list)}
         returned = [queue for node in broker.plugin_status() for queue in node.get("near_delivery_limit", ())]
+        held = held_dead_letters(broker)
     except Unreachable as error:
         return [f"queue statistics are unavailable: {error}"]
+    if held is not None:  # otherwise nothing tells stuck dead letters from those that are passing through
+        stuck = {(one.vhost, one.name): one.messages for one in held if one.has_waited(STUCK_SECONDS)}
+        queues = [queue | {"messages_dlx": stuck.get((queue["vhost"], queue["name"]))} for queue in queues]
     return [
         f"queue {queue['name']} in {queue['vhost']}: {problem}"
         for queue in queues
@@ -76,9 +78,12 @@ def _stuck(queue: Mapping[str, Any]) -> Iterator[str]:
     if queue["name"] not in (DEAD_LETTER, UNROUTABLE) and (again := loop_rate(queue)):
         yield f"redelivery loop, {again:g} messages/s (basic.nack does not count toward the delivery limit)"
     held, share = queue.get("messages_dlx") or 0, _dead_letter_share(queue)
-    if held >= DEAD_LETTERS_IN_FLIGHT or share >= DEAD_LETTER_SHARE:
+    if held:
         fill = f", and take {min(share, 1):.0%} of this queue's limit" if share >= DEAD_LETTER_SHARE else ""
-        yield f"{held} dead letters are waiting for a target queue that is missing, full or slow{fill}"
+        yield (
+            f"{held} dead letters are waiting{fill}. Their target is missing, unbound, unavailable or full, or they "
+            f"are in a cycle of TTLs or of full queues ({RUNBOOK})"
+        )
     ready, unacknowledged = queue.get("messages_ready"), queue.get("messages_unacknowledged")
     acknowledgments = (queue.get("message_stats") or {}).get("ack_details", {})
     if ready and unacknowledged and queue["type"] != "stream" and not acknowledgments.get("avg_rate"):

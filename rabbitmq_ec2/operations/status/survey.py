@@ -95,6 +95,8 @@ class Survey:
     backups: dict[str, State] = field(default_factory=dict)
     backs_up_messages: bool = True
     """Whether messages are backed up on a schedule. Otherwise no later backup would clear a failure."""
+    stopped_virtual_hosts: Sequence[str] = ()
+    """One line for each. Only `status` fills it in, because that can take seconds."""
 
     def longest_queues(self) -> list[tuple[str, str, int]]:
         """Virtual host, name and messages of the longest queues that are not empty, as the nodes saw them last."""
@@ -108,7 +110,7 @@ class Survey:
         degraded = [f"{node.name}: {node.progress}" for node in self.nodes if not node.is_ready]
         degraded += self.broker_objections() + self.unfinished_rotations()
         degraded += self._host_findings() + self._lock_findings() + [f"alarm: {name}" for name in self.alarms or ()]
-        degraded += self._probe_findings() + self._volume_findings()
+        degraded += self._probe_findings() + self._volume_findings() + list(self.stopped_virtual_hosts)
         degraded += self.broker.plugin_faults() if self.broker else []
         degraded += self._crash_findings() + self._stream_findings() + self._task_findings() + self._backup_findings()
         unknown = [Finding("unknown", self.cluster, reason) for reason in self.missing]

@@ -13,6 +13,7 @@ from rabbitmq_ec2.cluster.probe import CLOCK_SKEW_SECONDS, probe
 from rabbitmq_ec2.cluster.protocols import PROTOCOLS
 from rabbitmq_ec2.operations.clients.broker import amqp_parameters
 from rabbitmq_ec2.operations.status.survey import BrokerView
+from rabbitmq_ec2.operations.status.virtual_hosts import stopped_virtual_hosts
 from rabbitmq_ec2.operations.verify.sandbox import TAG, CheckError, Sandbox, require
 from rabbitmq_ec2.settings.live_settings import declarations
 
@@ -45,6 +46,12 @@ def service(box: Sandbox) -> None:
     endpoint = Endpoint(to.host, to.port, box.vhost, user.username, user.password, *secured)
     with box.channel():  # waits until the virtual host is ready
         probe(endpoint, "probe", delays=box.has_plugin)
+
+
+def virtual_hosts(box: Sandbox) -> None:
+    """Unlike the other checks, this one reads the state of the teams' own virtual hosts."""
+    stopped = stopped_virtual_hosts(box.broker)
+    require(not stopped, "; ".join(stopped))
 
 
 def quorum_queues(box: Sandbox) -> None:

@@ -46,6 +46,7 @@ CHECKS = (
         "protocols", protocol_checks.protocols, "every enabled one accepts logins, and only with credentials", "agent"
     ),
     Check("probe", broker_checks.service, "the nodes' own checks pass through the load balancer too"),
+    Check("virtual hosts", broker_checks.virtual_hosts, "each runs on every node"),
     Check("quorum queues", broker_checks.quorum_queues, "the default type, replicated, delivered in order"),
     Check("streams", broker_checks.streams, "replicated, readable from an offset"),
     Check("delayed exchange", broker_checks.delayed_exchange, "routes messages when due, never early"),

@@ -271,6 +271,6 @@ def test_every_alarm_goes_off_by_its_cause_and_tells_somebody_once(alarmed: Lab)
     for host in (a, b):
         ask(lab.paths, "kill", instance_id=host.spec.instance_id, replace_after=600)
     watch.until(set(), {"healthy-nodes-below-2", "consul-leader", "efs-write-time"})
-    until(lambda: not watch.never())
+    until(lambda: watch.never() <= {"stopped-virtual-host", "stuck-dead-letters"})  # see test_stuck_teams.py
     # The broker that was restarted for its file handles may have been missing for a minute, too.
     assert {name: watch.told().count(f"ALARM: {name}") for name in reserves} == dict.fromkeys(reserves, 1)

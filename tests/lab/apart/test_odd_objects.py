@@ -260,8 +260,9 @@ def test_status_warns_about_a_small_queue_that_dead_letters_fill(cluster):
             channel.queue_declare(name, durable=True, arguments=arguments)
             for _ in range(4):
                 channel.basic_publish("", name, bytes(10))
-    until(lambda: len(queue_warnings(api(cluster))) >= 2, 60)
-    waiting = "4 dead letters are waiting for a target queue that is missing, full or slow"
-    assert queue_warnings(api(cluster)) == [
-        f"queue {name} in calm: {waiting}, and take 100% of this queue's limit" for name in ("few", "tiny")
+    until(lambda: len(queue_warnings(api(cluster))) >= 3, 60)
+    fill = ", and take 100% of this queue's limit"
+    assert [line.partition(". ")[0] for line in queue_warnings(api(cluster))] == [
+        f"queue {name} in calm: 4 dead letters are waiting{more}"
+        for name, more in {"few": fill, "roomy": "", "tiny": fill}.items()
     ]

@@ -89,6 +89,36 @@ def test_a_long_stream_is_not_a_full_queue(world, publish, kind, percent):
     assert sent(world)[names.FULLEST_QUEUE] == percent
 
 
+def test_a_virtual_host_counts_once_it_has_stayed_stopped_on_this_node(world, publish):
+    counts = []
+    for new in ("first", "second"):
+        stopped = {"shop": NODES[0], new: NODES[0], "elsewhere": NODES[1]}
+        listed = [{"name": name, "cluster_state": {node: "stopped"}} for name, node in stopped.items()]
+        world.loopback.on("GET /api/vhosts", listed)
+        publish()
+        counts.append(sent(world)[names.STOPPED_VHOSTS])
+        world.clock.sleep(60)
+    assert counts == [0, 1]
+    assert world.dynamodb.item(f"queues/{NODE}")["stopped_virtual_hosts"] == ["shop"]
+
+
+@pytest.mark.parametrize(
+    ("name", "messages", "seconds", "stuck"),
+    [
+        ("old", 1, 60, 1),
+        ("no worker", 1, None, 1),
+        ("busy", 9000, 16, 0),
+        ("down", None, None, 0),
+        ("mqtt-will-a", 1, 99, 0),
+    ],
+)
+def test_dead_letters_count_only_without_progress(world, publish, name, messages, seconds, stuck):
+    held = {"vhost": "/", "name": name, "messages": messages, "seconds": seconds, "sent": False}
+    world.loopback.on("GET /api/held-dead-letters", [held])
+    publish()
+    assert sent(world)[names.STUCK_DEAD_LETTERS] == stuck
+
+
 def test_listed_queues_are_sent_by_their_leader_and_deleted_ones_as_zero(world, publish):
     vhost = VirtualHost("shop", "quorum", QUEUES, monitored_queues=["orders", "moved", "deleted"])
     world.declare(Declarations(QUEUES, {"/": vhost}))
@@ -137,6 +167,8 @@ def test_a_node_of_a_healthy_cluster_sends_every_metric(world: World, publish: P
         names.WITHOUT_LEADER: 0,
         names.WITHOUT_MEMBER: 0,
         names.CRASHED: 0,
+        names.STUCK_DEAD_LETTERS: 0,
+        names.STOPPED_VHOSTS: 0,
         names.DEGRADED_TIME: 0,
         names.QUEUES: 4,
         names.UNFINISHED_ROTATIONS: 0,
@@ -147,7 +179,7 @@ def test_a_node_of_a_healthy_cluster_sends_every_metric(world: World, publish: P
     }
 
 
-def test_a_node_has_at_most_47_series_and_none_named_after_a_queue(world: World, publish: PublishMetrics) -> None:
+def test_a_node_has_at_most_49_series_and_none_named_after_a_queue(world: World, publish: PublishMetrics) -> None:
     many = "\n".join(f'rabbitmq_detailed_queue_messages{{vhost="/",queue="q{n}"}} {n}' for n in range(1000))
     world.loopback.on("GET /metrics/detailed", many)
     series = set()
@@ -157,7 +189,7 @@ def test_a_node_has_at_most_47_series_and_none_named_after_a_queue(world: World,
     for _, request in world.cloudwatch.calls:
         for datum in request["MetricData"]:
             series.add((datum["MetricName"], *((of["Name"], of["Value"]) for of in datum["Dimensions"])))
-    assert len(series) <= 47
+    assert len(series) <= 49
     assert {name for name, *_ in series} == {*names.OF_NODE, *names.OF_CLUSTER}
     assert "q999" not in str(series)
 

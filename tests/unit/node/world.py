@@ -13,6 +13,7 @@ from rabbitmq_ec2.cluster.commands import Result
 from rabbitmq_ec2.cluster.configuration import BundleFile, Cluster, Instance, Queues
 from rabbitmq_ec2.cluster.consul import RAFT_PORT, node_id
 from rabbitmq_ec2.cluster.declarations import DOCUMENT, REQUEST, Declarations
+from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.constructs.bundle import describe
 from rabbitmq_ec2.node.credentials import logins
 from rabbitmq_ec2.node.credentials.logins import Login, Secrets, SharedKey
@@ -239,6 +240,8 @@ class World:
         self.loopback.on("GET /api/overview", {"exchange_types": [{"name": "direct"}, {"name": "x-delayed-message"}]})
         self.loopback.on("GET /api/queues", [])
         self.loopback.on("GET /api/quorum-status", status=404)
+        self.loopback.answers.setdefault("GET /api/vhosts", lambda _: Answer(200, []))
+        self.loopback.on("GET /api/held-dead-letters", [])
         for check in (WITHOUT_LEADER, WITHOUT_MEMBER):
             self.loopback.on(f"GET /api/{check}", {"status": "ok"})
         self.loopback.on("GET /api/feature-flags", [])
