@@ -14,8 +14,6 @@
 
 %% Milliseconds for each of three steps, within the agent's 10 s.
 -define(TIMEOUT, 2500).
-%% Seconds after which a missing confirm no longer means that a letter is on its way.
--define(ON_ITS_WAY, 5).
 
 dispatcher() -> [{"/held-dead-letters", ?MODULE, []}, {"/held-dead-letters/:vhost", ?MODULE, []}].
 web_ui() -> [{javascript, []}].
@@ -43,9 +41,9 @@ held(Q) ->
     case quorum_compat_queue:ask(Leader, overview, [], ?TIMEOUT) of
         {ok, _, #{num_discarded := 0, num_discard_checked_out := 0}} -> [];
         {ok, _, #{num_discarded := Behind, num_discard_checked_out := Offered}} ->
-            {Seconds, IsSent} = try erpc:call(Node, ?MODULE, forwarding, [Ra], ?TIMEOUT) catch _:_ -> {null, false} end,
-            [Item#{messages => Behind + Offered, seconds => Seconds, sent => IsSent andalso Behind =:= 0}];
-        _ -> [Item#{messages => null, seconds => null, sent => false}]
+            {Seconds, SentAt} = try erpc:call(Node, ?MODULE, forwarding, [Ra], ?TIMEOUT) catch _:_ -> {null, null} end,
+            [Item#{messages => Behind + Offered, seconds => Seconds, sent_at => case Behind of 0 -> SentAt; _ -> null end}];
+        _ -> [Item#{messages => null, seconds => null, sent_at => null}]
     end.
 
 %% Asks the dead-letter worker, which monitors its queue's leader (format_status/1, rabbit_fifo_dlx_worker.erl). Fails if
@@ -57,6 +55,6 @@ forwarding(Ra) ->
     {status, _, _, Status} = sys:get_status(Worker, ?TIMEOUT),
     [Letters] = [maps:values(Pending) || {data, [{"State", #{pendings := Pending}}]} <- lists:last(Status)],
     Now = os:system_time(millisecond),
-    Seconds = lists:max([0 | [(Now - map_get(consumed_at, Letter)) div 1000 || Letter <- Letters]]),
+    Oldest = lists:min([Now | [map_get(consumed_at, Letter) || Letter <- Letters]]),
     Sent = [Letter || #{unsettled := [_ | _], rejected := []} = Letter <- Letters],
-    {Seconds, Letters =/= [] andalso Sent =:= Letters andalso Seconds < ?ON_ITS_WAY}.
+    {(Now - Oldest) div 1000, case Sent of [_ | _] = Letters -> Oldest; _ -> null end}.

@@ -22,7 +22,10 @@ KINDS = ("policies", "operator-policies")
 STUCK_SECONDS = 20
 """A dead letter that has waited this long has also failed its first retry, which comes after 15 s."""
 
-POLLS, POLL_SECONDS = 40, 0.25
+MQTT_WILLS = "mqtt-will-"
+"""A delayed will is a dead letter of such a queue, and it is normal that nobody subscribes to it."""
+
+WAIT_SECONDS, POLL_SECONDS = 10.0, 0.5
 """How long a policy change waits for dead letters that are passing through."""
 
 
@@ -43,17 +46,19 @@ class Held(NamedTuple):
     """None if the queue does not answer."""
     seconds: int | None = None
     """How long the oldest has been offered to its target. None if nothing is known to forward them."""
-    sent: bool = False
-    """Whether all of them have just been sent, and only await their confirms."""
+    sent_at: int | None = None
+    """If all of them have been sent and only await their confirms: since when the oldest does, in Unix milliseconds."""
 
     def has_waited(self, seconds: int) -> bool:
         return bool(self.messages) and (self.seconds is None or self.seconds >= seconds)
 
 
 def held_dead_letters(broker: Broker, vhost: str | None = None) -> list[Held] | None:
-    """The queues that hold any. None without the plugin of 0.7 or later. Raises Unreachable."""
+    """The queues that hold any, but for wills. None without the plugin of 0.7 or later. Raises Unreachable."""
     items = broker.list_if_offered("held-dead-letters" + ("" if vhost is None else f"/{quoted(vhost)}"))
-    return None if items is None else [Held(*(item[field] for field in Held._fields)) for item in items]
+    if items is None:
+        return None
+    return [Held._make(map(item.get, Held._fields)) for item in items if not item["name"].startswith(MQTT_WILLS)]
 
 
 def require_kept(broker: Broker, vhost: str, changes: Sequence[Change]) -> None:
@@ -61,11 +66,13 @@ def require_kept(broker: Broker, vhost: str, changes: Sequence[Change]) -> None:
     held = _waiting(broker, vhost) if changes else {}
     causes = _causes(broker, vhost, held, changes) if held else {}
     held = {name: held[name] for name in causes}
-    for _ in range(POLLS):
-        if not held or any((one.seconds or 0) >= STUCK_SECONDS for one in held.values()):
-            break
+    deadline, sent = time.monotonic() + WAIT_SECONDS, dict[str, int]()
+    while held and time.monotonic() < deadline and all((one.seconds or 0) < STUCK_SECONDS for one in held.values()):
+        sent.update({name: one.sent_at for name, one in held.items() if one.sent_at})
         time.sleep(POLL_SECONDS)
         held = {name: one for name, one in _waiting(broker, vhost).items() if name in held}
+        # Letters are passing through if all have been sent, and the target has confirmed earlier ones meanwhile.
+        held = {name: one for name, one in held.items() if not (name in sent and (one.sent_at or 0) > sent[name])}
     if held:
         queues = [f"{name} ({one.messages or 'does not answer'})" for name, one in sorted(held.items())]
         raise Rejected(
@@ -80,7 +87,7 @@ def _waiting(broker: Broker, vhost: str) -> dict[str, Held]:
     if found is None:
         listed = broker.optional_list(f"queues/{quoted(vhost)}?columns=name,messages_dlx")
         found = [Held(vhost, one["name"], one["messages_dlx"]) for one in listed if one.get("messages_dlx")]
-    return {one.name: one for one in found if not one.sent}
+    return {one.name: one for one in found}
 
 
 def _causes(broker: Broker, vhost: str, held: Mapping[str, Held], changes: Sequence[Change]) -> dict[str, str]:

@@ -63,7 +63,7 @@ def test_each_cause_is_named_and_alarmed_and_its_remedy_delivers_the_messages(la
         declare_loop(channel, "by-policy")
         declare_loop(channel, "by-argument", max_length=10)
         send(channel, "unwanted", 5)
-        confirmed = {"bound": send(channel, "unbound", 40), "cycle": send(channel, "cycle", 5)}
+        confirmed = {"bound": send(channel, "unbound", 40), "outside": send(channel, "cycle", 5)}
         confirmed |= {name: jam(channel, name) for name in ("by-policy", "by-argument")}
     with pytest.raises(AssertionError, match=r"dead letters held in queue unbound \(40\)"):
         deploy(10, own=retry_policy("unbound", "elsewhere"))
@@ -93,7 +93,8 @@ def test_each_cause_is_named_and_alarmed_and_its_remedy_delivers_the_messages(la
         channel.queue_bind("dead-letter.discard", "unwanted")
         for name in again:
             channel.queue_delete(name)
-        queue(channel, "cycle")
+        queue(channel, "outside")
+        queue(channel, "cycle", **to("outside"), message_ttl=0)
         declare_loop(channel, "by-argument")
     for name in again:
         operator.run("restore --vhost", extra="--yes", QUEUE=name, TIME=at)

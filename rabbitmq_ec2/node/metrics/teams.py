@@ -11,9 +11,6 @@ from rabbitmq_ec2.node.metrics.own import Values
 ALARM_SECONDS = 60
 """A target that is only slow or briefly full takes a dead letter within these four retries."""
 
-MQTT_WILLS = "mqtt-will-"
-"""A delayed will is a dead letter of such a queue, and it is normal that nobody subscribes to it."""
-
 
 class TeamFaults:
     """Read once a minute. A virtual host counts from its second reading, because it may be starting at the first."""
@@ -34,7 +31,7 @@ class TeamFaults:
             self.stopped = sorted(before & self._seen)
             values[names.STOPPED_VHOSTS] = float(len(self.stopped))
             if (held := held_dead_letters(broker)) is not None:
-                stuck = [one for one in held if one.has_waited(ALARM_SECONDS) and not one.name.startswith(MQTT_WILLS)]
+                stuck = [one for one in held if one.has_waited(ALARM_SECONDS)]
                 values[names.STUCK_DEAD_LETTERS] = float(len(stuck))
         except NotYet as error:
             self._host.task_failures.tolerate(error)

@@ -39,7 +39,7 @@ def overridden_limits(case: Case) -> Iterator[Finding]:
             yield Finding("unknown", case.owners(place), text, "Set an operator policy for it (docs/queues.md).")
         if (exchange := arguments.get("x-dead-letter-exchange")) and (place[0], exchange) not in routed:
             text = f"queue {place[1]} dead-letters to {exchange}, which has no binding; the target keeps such messages"
-            remedy = "Bind a queue to it. To drop them as the source does, bind the target's queue dead-letter.discard."
+            remedy = "Bind a queue to it. To drop all that it gets, bind the target's queue dead-letter.discard."
             yield Finding("unknown", case.owners(place), text, remedy)
 
 

@@ -9,8 +9,11 @@ from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.cluster.held_dead_letters import RUNBOOK, STUCK_SECONDS, held_dead_letters
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
 
+DEAD_LETTERS_IN_FLIGHT = 32
+"""A queue forwards this many at once (`dead_letter_worker_consumer_prefetch`). As many unroutable ones stop it."""
+
 DEAD_LETTER_SHARE = 0.5
-"""The share of a queue's limit from which `status` says how much of it the waiting dead letters take.
+"""The share of a dead-letter queue's limit at which `status` warns.
 
 Waiting dead letters count toward it, so a few can fill a small queue.
 """
@@ -39,14 +42,15 @@ def queue_warnings(broker: Broker) -> list[str]:
         held = held_dead_letters(broker)
     except Unreachable as error:
         return [f"queue statistics are unavailable: {error}"]
-    if held is not None:  # otherwise nothing tells stuck dead letters from those that are passing through
-        stuck = {(one.vhost, one.name): one.messages for one in held if one.has_waited(STUCK_SECONDS)}
-        queues = [queue | {"messages_dlx": stuck.get((queue["vhost"], queue["name"]))} for queue in queues]
+    stuck = {(one.vhost, one.name): one.messages for one in held or () if one.has_waited(STUCK_SECONDS)}
     return [
         f"queue {queue['name']} in {queue['vhost']}: {problem}"
         for queue in queues
         if not queue["name"].startswith(DELAYED)
-        for problem in (*_stuck(queue), *_overridden(queue, policies.get((queue["vhost"], queue.get("policy")), {})))
+        for problem in (
+            *_stuck(queue, stuck.get((queue["vhost"], queue["name"]))),
+            *_overridden(queue, policies.get((queue["vhost"], queue.get("policy")), {})),
+        )
     ] + [*_near_delivery_limit(returned), *_unreplicated(queues)]
 
 
@@ -73,15 +77,15 @@ def loop_rate(queue: Mapping[str, Any]) -> float:
     return float(again) if again > REDELIVERY_SHARE * delivered else 0.0
 
 
-def _stuck(queue: Mapping[str, Any]) -> Iterator[str]:
+def _stuck(queue: Mapping[str, Any], stuck_letters: int | None) -> Iterator[str]:
     # The `dead-letters` commands read messages and return them.
     if queue["name"] not in (DEAD_LETTER, UNROUTABLE) and (again := loop_rate(queue)):
         yield f"redelivery loop, {again:g} messages/s (basic.nack does not count toward the delivery limit)"
-    held, share = queue.get("messages_dlx") or 0, _dead_letter_share(queue)
-    if held:
+    held, share = stuck_letters or queue.get("messages_dlx") or 0, _dead_letter_share(queue)
+    if stuck_letters or held >= DEAD_LETTERS_IN_FLIGHT or share >= DEAD_LETTER_SHARE:
         fill = f", and take {min(share, 1):.0%} of this queue's limit" if share >= DEAD_LETTER_SHARE else ""
         yield (
-            f"{held} dead letters are waiting{fill}. Their target is missing, unbound, unavailable or full, or they "
+            f"{held} dead letters are waiting{fill}. Their target is missing, unbound, down, full or slow, or they "
             f"are in a cycle of TTLs or of full queues ({RUNBOOK})"
         )
     ready, unacknowledged = queue.get("messages_ready"), queue.get("messages_unacknowledged")

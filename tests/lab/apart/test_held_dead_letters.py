@@ -39,7 +39,7 @@ def broker(tmp_path_factory):
 
 @pytest.fixture
 def name(monkeypatch):
-    monkeypatch.setattr(module, "POLLS", 1)
+    monkeypatch.setattr(module, "WAIT_SECONDS", 0.1)
     return uuid4().hex
 
 
@@ -129,7 +129,7 @@ def test_letters_that_pass_through_neither_count_as_stuck_nor_block_a_change(bro
     with ThreadPoolExecutor() as pool:
         try:
             publishers = [pool.submit(publish) for _ in range(3)]
-            eventually(lambda: any(one.sent for one in held_dead_letters(management(broker), "/")))
+            eventually(lambda: any(one.sent_at for one in held_dead_letters(management(broker), "/")))
             eventually(stuck)
             assert stuck() == ["cycle"]
             require_kept(management(broker), "/", [Change("policies", "busy", policy("busy", OWN))])

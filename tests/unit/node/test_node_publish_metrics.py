@@ -113,7 +113,7 @@ def test_a_virtual_host_counts_once_it_has_stayed_stopped_on_this_node(world, pu
     ],
 )
 def test_dead_letters_count_only_without_progress(world, publish, name, messages, seconds, stuck):
-    held = {"vhost": "/", "name": name, "messages": messages, "seconds": seconds, "sent": False}
+    held = {"vhost": "/", "name": name, "messages": messages, "seconds": seconds, "sent_at": None}
     world.loopback.on("GET /api/held-dead-letters", [held])
     publish()
     assert sent(world)[names.STUCK_DEAD_LETTERS] == stuck

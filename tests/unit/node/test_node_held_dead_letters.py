@@ -1,0 +1,39 @@
+"""When a policy change may proceed. tests/lab/apart compares the prediction of its effect with RabbitMQ."""
+
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+
+from rabbitmq_ec2.cluster import held_dead_letters, limits
+from rabbitmq_ec2.cluster.broker import Broker
+from rabbitmq_ec2.cluster.errors import Rejected
+from rabbitmq_ec2.cluster.loopback import Answer
+
+
+@pytest.mark.parametrize(
+    ("reading", "is_refused"),
+    [
+        pytest.param(lambda poll: {"messages": 3, "seconds": 0, "sent_at": 1 + poll}, False, id="passing through"),
+        pytest.param(lambda _: {"messages": 3, "seconds": 0, "sent_at": 1}, True, id="never confirmed"),
+        pytest.param(lambda _: {"messages": 9000, "seconds": 0}, True, id="backlog"),
+        pytest.param(lambda _: {"messages": None}, True, id="no answer"),
+        pytest.param(None, True, id="without the plugin"),
+    ],
+)
+def test_only_letters_that_pass_through_let_a_change_proceed(monkeypatch, reading, is_refused):
+    def request(_method, path, **_):
+        body = {
+            "held-dead-letters": reading and [{"vhost": "shop", "name": "wait", **reading(len(slept))}],
+            "queues": [{"name": "wait", "arguments": {"x-overflow": "reject-publish"}, "messages_dlx": 3}],
+            "policies": [{"name": name, **policy} for name, policy in limits.policies().items()],
+            "operator-policies": [],
+        }[path.split("/")[2]]
+        return Answer(404 if body is None else 200, body)
+
+    slept = []
+    monkeypatch.setattr(held_dead_letters, "time", SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept)))
+    change = held_dead_letters.Change("policies", limits.QUORUM_QUEUES, None)
+    with pytest.raises(Rejected, match="queue wait") if is_refused else nullcontext():
+        held_dead_letters.require_kept(Broker(request), "shop", [change])
+    assert sum(slept) <= 10
