@@ -4,7 +4,7 @@
 #   setup.sh python   .venv and node_modules: enough for AWS. Needs neither root nor Linux
 #   setup.sh dev      the above, and the Python packages of the lab, the tests and the linters
 #   setup.sh lab      the above, and the lab's Debian packages
-#   setup.sh tests    the above, and PostgreSQL
+#   setup.sh tests    the above, and PostgreSQL and GnuPG
 #   setup.sh clients  the lab, and the client libraries of tests/lab/clients and Prometheus
 #   setup.sh nfs      the lab, QEMU, and the NFS server and guest kernel of tests/nfs
 set -euo pipefail
@@ -12,7 +12,7 @@ cd "$(dirname "$0")"
 
 readonly SYSTEMS="Debian 12 or 13, or Ubuntu 24.04"
 readonly LAB_PACKAGES=(debootstrap debian-archive-keyring systemd-container haproxy dnsmasq-base iproute2 util-linux e2fsprogs openssl nftables)
-readonly TEST_PACKAGES=(postgresql pgbouncer) # those of messaging/ start a server of their own
+readonly TEST_PACKAGES=(postgresql pgbouncer gpg gpg-agent) # tests start their own servers, and sign their own mirrors
 readonly CLIENT_PACKAGES=(default-jdk-headless librabbitmq-client-java libslf4j-java php-cli php-amqp php-symfony-amqp-messenger)
 readonly NFS_PACKAGES=(qemu-system-x86 socat kmod)
 

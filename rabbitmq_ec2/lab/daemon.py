@@ -35,7 +35,7 @@ from rabbitmq_ec2.settings.load import load_environment
 
 log = logging.getLogger("lab.daemon")
 
-RETRY, LONGEST_RETRY = 15.0, 600.0
+RETRY, LONGEST_RETRY = 15.0, 60.0
 """Seconds until a failed image is tried again. The pause doubles, because Debian's snapshot archive limits requests."""
 
 

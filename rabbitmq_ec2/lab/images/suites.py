@@ -22,6 +22,9 @@ TESTED = {
 }
 """The packages that each suite is used for, and their series."""
 
+TESTING = "forky"
+"""Its files change daily, so a missing one means that the mirror is syncing, not that the suite is retired."""
+
 APT_OPTIONS = (
     "Acquire::Check-Valid-Until=false",  # an index of testing is valid for a week, and a snapshot keeps the original
     "Acquire::Languages=none",
@@ -116,14 +119,16 @@ def find_suite(name: str, mirror: str, directory: Path, report: Callable[[str], 
     try:
         suite = Suite(name, mirror, directory / "mirror")
         suite.check()
-        for package in TESTED.get(name, {}):  # Debian may delete a retired suite's files before its index
-            suite.download(package)
+        if name != TESTING:
+            for package in TESTED.get(name, {}):  # Debian may delete a retired suite's files before its index
+                suite.download(package)
     except AbsentError as absent:
         if os.environ.get("DEBIAN_MIRROR"):
             raise LabError(
                 f"the host image could not be built: {absent}. Set DEBIAN_MIRROR to a mirror that has it, or unset it "
                 "to allow Debian's snapshot archive. A running lab keeps its value until `rabbitmq-ec2 lab down`."
             ) from None
+        reason = str(absent)
         report(f"host image: {absent}; taking {name} from the snapshot archive, {SNAPSHOT}")
     else:
         return suite
@@ -134,4 +139,6 @@ def find_suite(name: str, mirror: str, directory: Path, report: Callable[[str], 
         raise LabError(
             f"the host image could not be built: {absent}. Set DEBIAN_MIRROR to a mirror or snapshot that has it."
         ) from None
+    except LabError as error:
+        raise LabError(f"{error} The snapshot archive is needed because {reason}.") from None
     return suite

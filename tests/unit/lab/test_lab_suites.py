@@ -134,6 +134,22 @@ def test_a_mirror_that_does_not_answer_is_an_error(build, mirror, snapshot):
     assert not snapshot.requests
 
 
+def test_a_file_that_testing_lists_but_lacks_is_an_error(build, mirror, snapshot):
+    mirror.publish("forky", FORKY)
+    shutil.rmtree(mirror.root / "pool")
+
+    with pytest.raises(LabError, match="has no file for rabbitmq-server"):
+        rabbitmq(build)
+    assert not snapshot.requests
+
+
+def test_an_unreachable_snapshot_does_not_hide_what_the_mirror_lacks(build, mirror, snapshot):
+    snapshot.close()
+
+    with pytest.raises(LabError, match=f"(?s)Connection refused.*{mirror.url} has no Debian forky"):
+        rabbitmq(build)
+
+
 def test_the_users_mirror_has_no_fallback(build, mirror, snapshot, monkeypatch):
     mirror.publish("forky", FORKY | {"rabbitmq-server": "4.4.1-1"})
     monkeypatch.setenv("DEBIAN_MIRROR", mirror.url)
