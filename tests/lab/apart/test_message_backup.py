@@ -80,7 +80,7 @@ class Team:
         self.monkeypatch.setattr(take.logins, "stored", lambda *_: GUEST)
         host = SimpleNamespace(
             aws=SimpleNamespace(s3=None), instance=SimpleNamespace(backup_bucket=""), clock=ManualClock(), paths=None,
-            table=Table(DynamoDB(), "nodes"), broker=lambda _: self.api, leaving=SimpleNamespace(is_set=bool),
+            table=Table(DynamoDB(), "nodes"), broker=lambda *_: self.api, leaving=SimpleNamespace(is_set=bool),
             lock=SimpleNamespace(read_unexpired=lambda: None),
         )  # fmt: skip
         self.state = take.take(host, MESSAGES)
