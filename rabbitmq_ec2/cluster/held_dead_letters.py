@@ -87,7 +87,7 @@ def _waiting(broker: Broker, vhost: str) -> dict[str, Held]:
     if found is None:
         listed = broker.optional_list(f"queues/{quoted(vhost)}?columns=name,messages_dlx")
         found = [Held(vhost, one["name"], one["messages_dlx"]) for one in listed if one.get("messages_dlx")]
-    return {one.name: one for one in found}
+    return {one.name: one for one in found if not one.name.startswith(MQTT_WILLS)}
 
 
 def _causes(broker: Broker, vhost: str, held: Mapping[str, Held], changes: Sequence[Change]) -> dict[str, str]:

@@ -14,6 +14,7 @@ from itertools import chain
 from typing import Callable
 
 from rabbitmq_ec2.cluster import loopback
+from rabbitmq_ec2.cluster.aws import AwsError
 from rabbitmq_ec2.cluster.backup import archive
 from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES, PARTIAL, Frame, Manifest
 from rabbitmq_ec2.cluster.backup.definitions import cluster_id, export, has_topology, identities, is_managed
@@ -53,7 +54,10 @@ def setting(host: Host, tag: str) -> float:
 
 def is_undisturbed(host: Host) -> bool:
     """Whether all nodes run and none is being replaced. One that drains or catches up also counts as running."""
-    return all(host.broker().running_nodes().values()) and not host.lock.read_unexpired()
+    try:
+        return all(host.broker().running_nodes().values()) and not host.lock.read_unexpired()
+    except (NotYet, *AwsError):
+        return False
 
 
 def take(host: Host, kind: str, progress: Callable[[int], None] | None = None) -> State:

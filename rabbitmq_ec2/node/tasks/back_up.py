@@ -23,6 +23,15 @@ RETRY_SECONDS = 300.0
 CATCH_UP_SECONDS = 300.0
 """How long the cluster must be undisturbed before a backup is repeated. A replica that is behind cannot be read."""
 
+LOCK_SECONDS = 2400.0
+"""How long the maintenance lock can postpone a repetition, which must still come within the alarm's hour."""
+
+
+def _may_repeat(host: Host, taken_at: str) -> bool:
+    if (host.clock.now() - parse_stamp(taken_at)).total_seconds() < LOCK_SECONDS:
+        return is_undisturbed(host)
+    return all(host.broker().running_nodes().values())
+
 
 def _is_responsible(host: Host) -> bool:
     running = sorted((name for name, runs in host.broker().running_nodes().items() if runs), reverse=True)
@@ -75,7 +84,7 @@ class BackUpMessages:
         if not (interval := 60 * setting(host, INTERVAL_TAG)):
             return False
         last = read_state(host.table, MESSAGES)
-        if self._can_repeat.note(last.repeat and is_undisturbed(host)):
+        if self._can_repeat.note(last.repeat and _may_repeat(host, last.good_at)):
             self._can_repeat.acted()
             return True
         if last.empty:

@@ -14,7 +14,7 @@ from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.preflight.background import in_background
-from rabbitmq_ec2.operations.preflight.finding import Finding, fault, note
+from rabbitmq_ec2.operations.preflight.finding import Finding, fault, note, unknown
 from rabbitmq_ec2.operations.preflight.target import Target
 
 ANSWER_SECONDS = 25.0
@@ -78,7 +78,8 @@ def _state(connection: Future[Broker], where: str) -> Iterator[Finding]:
         for blocker in readiness_blockers(_broker(connection)):
             yield fault(blocker.what, where, blocker.remedy)
     except (Unreachable, OperationError) as error:
-        yield fault(
+        # A pipeline needs no route to the API, because the stack has a node run the same check.
+        yield (fault if connection.done() else unknown)(
             f"cannot check RabbitMQ's upgrade readiness: {error}",
             where,
             "Restore the cluster's health first, or run this where the management API is reachable.",

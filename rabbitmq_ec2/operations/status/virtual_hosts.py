@@ -12,7 +12,7 @@ from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import OperationError
-from rabbitmq_ec2.operations.preflight.run import in_background
+from rabbitmq_ec2.operations.preflight.background import in_background
 
 STARTING_SECONDS = 15
 """RabbitMQ also lists a virtual host as stopped while it is being created or deleted, usually for under a second."""

@@ -184,7 +184,7 @@ def test_queues_that_share_a_name_are_separated_before_the_upgrade(
     assert ["eu_orders in shop and orders in shop_eu share" in what for what in found] == [True] * is_refused
 
 
-@pytest.mark.parametrize(("before", "severities"), [("4.3.8", ["note"]), ("4.2.9", ["fault", "note"])])
+@pytest.mark.parametrize(("before", "severities"), [("4.3.8", ["note"]), ("4.2.9", ["unknown", "note"])])
 def test_a_silent_management_api_is_reported_within_the_time_limit(
     running: Running, monkeypatch: pytest.MonkeyPatch, before: str, severities: list[str]
 ) -> None:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from threading import Event
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,7 +22,7 @@ from rabbitmq_ec2.node.metrics.backups import backup_overdue
 from rabbitmq_ec2.node.tasks.back_up import BackUpMessages
 from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.errors import OperationError
-from tests.unit.node.fakes import DynamoDB, ManualClock
+from tests.unit.node.fakes import THROTTLED, DynamoDB, ManualClock
 from tests.unit.operations.backup.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, stored
 
 FORMAT_1 = Path(__file__).with_name("format-1.zip")
@@ -306,6 +307,25 @@ def test_a_partial_backup_that_overlaps_a_replacement_is_repeated_although_all_n
     cluster.response, cluster.host.lock.read_unexpired = lost + cluster.response, iter(locked).__next__
     state = cluster.back_up(MESSAGES)
     assert (state.repeat, backup_overdue(cluster.host, state.good_at)["BackupIncomplete"]) == (True, 0)
+
+
+def test_a_drain_that_keeps_waiting_lets_the_repetition_come_before_the_alarm(cluster):
+    complete, task = cluster.response, BackUpMessages(cluster.host)
+    lost = frame(b"F", json.dumps({"kind": "messages", "vhost": "shop", "name": "classic"}).encode())
+    cluster.response, cluster.host.lock.read_unexpired = lost + complete, lambda: "requested"
+    assert cluster.back_up(MESSAGES).repeat
+    cluster.response = complete
+    for _ in range(50):
+        cluster.clock.sleep(60)
+        task()
+    assert not read_state(cluster.host.table, MESSAGES).missing
+
+
+def test_a_saved_backup_is_recorded_although_the_lock_cannot_be_read(cluster):
+    lost = frame(b"F", json.dumps({"kind": "messages", "vhost": "shop", "name": "classic"}).encode())
+    cluster.response, cluster.host.lock.read_unexpired = lost + cluster.response, Mock(side_effect=[None, THROTTLED])
+    state = cluster.back_up(MESSAGES)
+    assert (state.missing, state.repeat, state.error) == (1, True, "")
 
 
 def test_an_interrupted_repetition_waits_again_for_replicas_to_catch_up(cluster):
