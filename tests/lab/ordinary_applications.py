@@ -99,7 +99,7 @@ APPLICATIONS = {
     ),
     "max-queues": Application(one_queue_too_many, with_delay("retry"), retries=True, team={"max_queues": 2}),
     "max-clients": Application(team={"max_connections": 1, "max_channels": 1, "max_consumers": 1}),
-    "max-length": Application(team={"queues": {"max_length": 30}}),
+    "max-length": Application(lambda channel: queue(channel, "work", max_length=30)),
     "max-bytes": Application(
         publish=lambda channel, number: send(channel, number, size=30_000), team={"max_bytes": "1MiB"}
     ),

@@ -41,14 +41,14 @@ def status(env: Env = "local", as_json: Json = False) -> None:
     teams: list[TeamUse] = []
     if seen.broker:
         broker = broker_of(deployment)
-        try:
-            seen = replace(seen, stopped_virtual_hosts=stopped_virtual_hosts(broker))
-        except Unreachable as error:
-            seen = replace(seen, missing=[*seen.missing, f"virtual hosts cannot be listed: {error}"])
         connections, skew = connection_status(broker, seen.broker.running)
         teams, refusals = team_status(broker)
         warnings += left_out_guards(seen.broker.plugin)
         warnings += skew + refusals + queue_warnings(broker) + unlistable_warnings(broker)
+        try:
+            seen = replace(seen, stopped_virtual_hosts=stopped_virtual_hosts(broker))
+        except Unreachable as error:
+            seen = replace(seen, missing=[*seen.missing, f"virtual hosts cannot be listed: {error}"])
     if as_json:
         more: dict[str, object] = {"warnings": warnings, "orphaned": orphans, "connections": connections}
         more |= {"version": {"deployed": deployed, "installed": installed}, "teams": list(map(asdict, teams))}
