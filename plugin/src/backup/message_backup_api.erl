@@ -6,7 +6,8 @@
 %%   GET  /api/message-restore?vhost=V&queue=Q                 the progress of restores into the queue
 %%   PUT  /api/message-restore?vhost=V&queue=Q                 appends {"backup": KEY, "first": N, "messages": BASE64}.
 %%        "running": true obeys the queue's limits. "via": DELAY_QUEUE puts them there, for delivery to Q only.
-%%        "origins": see message_backup_delayed. "skip_unrouted": true leaves out delayed messages that no queue would get
+%%        "origins": see message_backup_delayed. "skip_unrouted": true leaves out delayed messages that no queue would get.
+%%        "shares": the KEY under which requests with "via" restore the same delayed messages
 %%   POST /api/message-restore-leases                          restarts expiry timers: see message_backup_leases
 %%
 %% /api/message-backup/VHOST/QUEUE is release 0.3's path for message-restore. Names are escaped as in message_backup_text.

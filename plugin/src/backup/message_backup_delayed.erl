@@ -2,7 +2,7 @@
 %% restore of one queue must not deliver them to the others.
 -module(message_backup_delayed).
 -include_lib("rabbit_common/include/resource.hrl").
--export([mark/2, last_index/1, waiting_after/2, fate/4]).
+-export([mark/2, last_index/1, waiting_after/2, fate/5, reaches/3]).
 
 %% [Mark] for a copy up to a Raft index. Its ID distinguishes this delay queue from a later one of the same name.
 mark(QName, Index) ->
@@ -40,16 +40,24 @@ waiting_after(Q, Origins) ->
 
 %% {add, Message}; `waiting`; `unrouted` if no queue would get it; or `elsewhere` if only others would.
 %% For is the one queue that may get the message, `routed` for any queue, or `all` to add it even without a route.
-fate(Message, DelayQueue, For, WaitingAfter) ->
+%% Served are the queues that have it from another restore. It is `served` if it is for no other.
+fate(Message, DelayQueue, For, WaitingAfter, Served) ->
     Left = left(Message, DelayQueue),
     IsWaiting = WaitingAfter =/= never andalso delayed_exchange_broker:due(Message) > WaitingAfter,
     Add = fun(_) when IsWaiting -> waiting; (Targets) -> {add, only_for(Targets, Message)} end,
     case For =:= all orelse targets(Left, Message, DelayQueue) of
         unknown -> throw(queue_is_full_or_unavailable);
+        [] when IsWaiting -> waiting;
         [] -> unrouted;
+        [_ | _] = Found when Served =/= [] ->
+            case [Target || {QName, _} = Target <- Found, not lists:member(QName, Served)] of [] -> served; Rest -> Add(Rest) end;
         _ when is_atom(For) -> Add(Left);
         Found -> case [Target || {QName, _} = Target <- Found, QName =:= For] of [] -> elsewhere; Own -> Add(Own) end
     end.
+
+reaches(Message, DelayQueue, QName) ->
+    Targets = targets(left(Message, DelayQueue), Message, DelayQueue),
+    is_list(Targets) andalso lists:keymember(QName, 1, Targets).
 
 %% An earlier restore may have chosen a message's queues. They are named with the virtual host that they had then.
 left(Message, #resource{virtual_host = VHost}) ->

@@ -64,7 +64,7 @@ parse(Request) ->
         true = is_integer(First) andalso is_list(Origins) andalso (Via =:= none orelse delayed_exchange_broker:is_delay_queue(Via)),
         #{key => Key, first => First, messages => messages(base64:decode(Text)),
           running => maps:get(<<"running">>, Fields, false) =:= true, origins => Origins, via => Via,
-          skip_unrouted => maps:get(<<"skip_unrouted">>, Fields, false) =:= true}
+          shares => maps:get(<<"shares">>, Fields, none), skip_unrouted => maps:get(<<"skip_unrouted">>, Fields, false) =:= true}
     catch _:_ -> throw(invalid_messages)
     end.
 
@@ -81,8 +81,9 @@ append_new(QName, #{first := First, messages := Messages, running := IsRunning, 
     Open = [{Number, case IsStream of true -> Message; false -> message_backup_stream:as_message(Message) end}
             || {Number, Message} <- lists:enumerate(First, Messages),
                Number >= Done orelse message_backup_skipped:has(Number, Tally), not lists:member(Number, Ahead)],
+    Shares = shares(Q, Request),
     Fates = case delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Into)) of
-                true -> delayed_fates(Open, Into, QName, Tally, Request);
+                true -> delayed_fates(Open, Into, QName, Tally, Shares, Request);
                 false -> [{Number, {add, Message}} || {Number, Message} <- Open]
             end,
     New = [{Number, Message} || {Number, {add, Message}} <- Fates],
@@ -101,6 +102,7 @@ append_new(QName, #{first := First, messages := Messages, running := IsRunning, 
     Next = Tally#{position := Position, ahead := [Number || Number <- Ahead ++ Added, Number >= Position],
                   last_index := case Added of [] -> map_get(last_index, Tally); _ -> message_backup_delayed:last_index(Q) end},
     save(QName, Request, maps:merge_with(fun(_, Before, More) -> Before + More end, message_backup_skipped:note(Settled, Next), Counted)),
+    [settle_share(Share, maps:with(Added, maps:from_list(Fitting)), QName, Request) || Share <- Shares],
     Refused ++ Unconfirmed =:= [] orelse throw(queue_is_full_or_unavailable),
     Excess =:= [] orelse throw(queue_is_full),
     ok.
@@ -122,14 +124,39 @@ is_disk_alarm(_) -> false.
 
 %% A message that a restore has skipped did not get into the delay queue with the others. It can wait there only if that
 %% is still the queue that was backed up.
-delayed_fates(Open, Into, QName, #{waiting_after := WaitingAfter} = Tally, #{origins := Origins} = Request) ->
+delayed_fates(Open, Into, QName, #{waiting_after := WaitingAfter} = Tally, Shares, #{origins := Origins} = Request) ->
     For = case Request of #{via := none, skip_unrouted := true} -> routed; #{via := none} -> all; _ -> QName end,
     Earlier = maps:with(Origins, tallies(Into)),
     Skipped = #{Number => true || {Number, _} <- Open, One <- [Tally | maps:values(Earlier)], message_backup_skipped:has(Number, One)},
     OriginalAfter = map_size(Skipped) > 0 andalso message_backup_delayed:waiting_after(Into, Origins -- maps:keys(Earlier)),
     [{Number, message_backup_delayed:fate(Message, amqqueue:get_name(Into), For,
-                                          case Skipped of #{Number := _} -> OriginalAfter; _ -> WaitingAfter end)}
+                                          case Skipped of #{Number := _} -> OriginalAfter; _ -> WaitingAfter end,
+                                          [Name || message_backup_skipped:has(Number, Tally), {Name, Share} <- Shares,
+                                                   is_settled(Number, Share)])}
      || {Number, Message} <- Open].
+
+%% ---- Shares. A skipped message can be added with its whole delay queue, or for one queue with `via`, but not by both ----
+
+%% The queues for which this delay queue's messages were restored with `via`, each with its tally.
+shares(_, #{shares := none}) -> [];
+shares(DelayQueue, #{shares := Key}) ->
+    [{amqqueue:get_name(Q), Tally} || Q <- rabbit_amqqueue:list(amqqueue:get_vhost(DelayQueue)), #{Key := Tally} <- [tallies(Q)],
+                                      not delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q))].
+
+is_settled(Number, #{position := Position} = Tally) -> Number < Position andalso not message_backup_skipped:has(Number, Tally).
+
+%% Those of the added messages that are on their way to this queue no longer count as skipped there.
+settle_share({QName, Tally}, Added, DelayQueue, #{shares := Key}) ->
+    Served = lists:sort([{Number, served} || Number := Message <- Added, message_backup_skipped:has(Number, Tally),
+                                             message_backup_delayed:reaches(Message, DelayQueue, QName)]),
+    Change = fun(Q) ->
+                     case amqqueue:get_options(Q) of
+                         #{restores := #{Key := Now} = All} = Options ->
+                             amqqueue:set_options(Q, Options#{restores := All#{Key := message_backup_skipped:note(Served, Now)}});
+                         _ -> Q
+                     end
+             end,
+    Served =:= [] orelse rabbit_amqqueue:update(QName, Change).
 
 %% ---- Progress, in the queue's record. Release 0.3 knows only `restored`, the latest restore's key and position ----
 

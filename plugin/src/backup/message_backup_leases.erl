@@ -2,7 +2,11 @@
 -module(message_backup_leases).
 -export([renew/1]).
 
+%% Milliseconds. The answer must arrive before the client gives up.
+-define(PATIENCE, 5000).
+
 %% Takes {"queues": [[VHOST, NAME], ...]} in JSON. Returns {error, _} unless each is renewed or does not exist.
+%% The error lists the positions of the others, from 0.
 renew(Json) ->
     try
         #{<<"queues">> := Queues} = message_backup_text:unescape(rabbit_json:decode(Json)),
@@ -10,11 +14,17 @@ renew(Json) ->
     of Names ->
         %% In parallel, so that a queue without a leader lets no other expire.
         Workers = [spawn_monitor(fun() -> exit({shutdown, is_renewed(Name)}) end) || Name <- Names],
-        case [Pid || {Pid, Ref} <- Workers, receive {'DOWN', Ref, _, _, Result} -> Result =/= {shutdown, true} end] of
+        Deadline = erlang:monotonic_time(millisecond) + ?PATIENCE,
+        case [Position || {Position, {_, Ref}} <- lists:enumerate(0, Workers), not succeeds(Ref, Deadline)] of
             [] -> ok;
-            _ -> {error, not_renewed}
+            Failed -> {error, iolist_to_binary(io_lib:format("not_renewed ~w", [Failed]))}
         end
     catch _:_ -> {error, invalid_queues}
+    end.
+
+succeeds(Ref, Deadline) ->
+    receive {'DOWN', Ref, _, _, Result} -> Result =:= {shutdown, true}
+    after max(0, Deadline - erlang:monotonic_time(millisecond)) -> false
     end.
 
 is_renewed(QName) ->

@@ -8,7 +8,7 @@
 
 has(Number, Tally) -> code_at(Number, bits(Tally)) > 0.
 
-%% Fates is an ascending [{Number, Fate}], as from message_backup_delayed:fate/4.
+%% Fates is an ascending [{Number, Fate}], as from message_backup_delayed:fate/5.
 note(Fates, Tally) ->
     Bits = bits(Tally),
     case [{Number, code(Fate)} || {Number, Fate} <- Fates, code(Fate) =/= code_at(Number, Bits)] of

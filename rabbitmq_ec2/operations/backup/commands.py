@@ -11,10 +11,11 @@ from rich.filesize import decimal
 from rich.table import Table
 
 from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES
+from rabbitmq_ec2.cluster.backup.definitions import IDENTITY
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.operations.backup.catalog import Catalog, find_buckets
 from rabbitmq_ec2.operations.backup.create import create_backup
-from rabbitmq_ec2.operations.backup.plan import Request, make_plan
+from rabbitmq_ec2.operations.backup.plan import Plan, Request, make_plan
 from rabbitmq_ec2.operations.backup.restore import Result, apply, default_mibps, verify
 from rabbitmq_ec2.operations.backup.scope import Scope
 from rabbitmq_ec2.operations.backup.screen import backup_row, plan_document, plan_lines
@@ -172,7 +173,8 @@ def restore(
             bucket = fetch_recovery_point(deployment, at, recovery_point, say)
         catalog = _catalog(deployment, bucket)
         source = ("--from", bucket) if bucket else ()
-        request = replace(request, options=("--env", env, *source, *["--yes"] * yes))
+        speed = () if rate is None else ("--rate", str(rate))
+        request = replace(request, options=("--env", env, *source, *speed, *["--yes"] * yes))
         target = Target(broker_of(deployment), force=force)
         plan = make_plan(catalog, target, request)
         for line in plan_lines(plan, target):
@@ -195,12 +197,20 @@ def restore(
     outcome = "restore complete" if yes else "dry run: nothing was changed. Add --yes to restore."
     show(document, as_json, lines if yes and incomplete else [*lines, outcome])
     if yes and incomplete:
-        raise OperationError(
-            "the restore is incomplete; everything else is restored",
-            "Fix the causes above, then repeat the command: it resumes, and adds nothing twice."
-            if plan.obstacles or result.refused
-            else "Repeating the command cannot add the rest by itself. If you need it, follow the lines above.",
-        )
+        raise OperationError("the restore is incomplete; everything else is restored", _next_step(plan, result))
+
+
+def _next_step(plan: Plan, result: Result) -> str:
+    if not (causes := plan.obstacles + result.refused):
+        return "Repeating the command cannot add the rest by itself. If you need it, follow the lines above."
+    repeat = "Fix the causes above, then repeat the command"
+    # A queue's progress expires with it. Only a restore that was asked for messages fills it again.
+    if not (plan.replay and plan.replay.explicit and any(one.forwards_after is not None for one in plan.leases)):
+        return f"{repeat}: it resumes, and adds nothing twice."
+    twice = "queues that have dead-lettered their messages and expired are filled again, so those arrive twice"
+    if all(line.partition(":")[0] in IDENTITY for line in causes):
+        return f"{repeat} with --definitions-only and without --messages or --attempt. Otherwise, {twice}."
+    return f"{repeat}: it resumes, but {twice}. To avoid that, restore only the unfinished queues with --queue."
 
 
 def _request(scope: Scope, at: datetime | None, attempt: int, *, messages: bool, definitions_only: bool) -> Request:

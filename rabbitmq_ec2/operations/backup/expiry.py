@@ -1,6 +1,7 @@
 """Keeps queues from expiring during a restore. RabbitMQ counts `expires` from a queue's last use by a client."""
 
 import math
+import re
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -63,8 +64,10 @@ class Renewal:
         self._ended.set()
         if error is None:
             self._thread.join()
-            if not any(self._renew(list(self._renewed)) for _ in range(LAST_ATTEMPTS)):
-                self.failed = {one: time.monotonic() - max(at, self._began) for one, at in self._renewed.items()}
+        left = list(self._renewed)
+        for _attempt in range(1 if error else LAST_ATTEMPTS):  # an interrupted restore has filled queues too
+            left = self._renew(left)
+        self.failed = {one: time.monotonic() - max(self._renewed[one], self._began) for one in left}
 
     def _keep(self) -> None:
         due = dict.fromkeys(self._renewed, -math.inf)
@@ -75,12 +78,14 @@ class Renewal:
             due |= {lease: now + lease.seconds / RENEWALS_PER_PERIOD for lease in leases}
             self._ended.wait(ROUND_SECONDS)
 
-    def _renew(self, leases: Sequence[Lease]) -> bool:
-        now = time.monotonic()
+    def _renew(self, leases: Sequence[Lease]) -> list[Lease]:
+        """Returns those that failed: all, unless the plugin's whole list of their positions arrives."""
+        now, failed = time.monotonic(), []
         try:
             if leases:
                 self._broker.change("POST", LEASES_API, {"queues": [lease.queue for lease in leases]})
-        except Unreachable:
-            return False
-        self._renewed |= dict.fromkeys(leases, now)
-        return True
+        except Unreachable as error:
+            listed = re.search(r"not_renewed \[([\d,]+)\]", str(error))
+            failed = [leases[int(position)] for position in listed[1].split(",")] if listed else list(leases)
+        self._renewed |= dict.fromkeys(set(leases).difference(failed), now)
+        return failed

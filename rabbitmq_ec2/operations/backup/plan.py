@@ -56,7 +56,7 @@ class Plan:
     ends_recovery: bool = False
     """Whether it reports that an unfinished recovery of the same scope no longer resumes."""
     leases: list[Lease] = field(default_factory=list)
-    """The queues in its scope that expire, if it declares or fills them, or if they may get forwarded messages."""
+    """The queues in its scope that expire, if it declares them or is about messages, even ones restored before."""
 
     @property
     def incomplete(self) -> list[str]:
@@ -112,7 +112,7 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
 
 def _add_leases(plan: Plan, target: Target, selected: Definitions) -> None:
     jobs = [job for job, _ in plan.replay.jobs] if plan.replay else []
-    queues = queues_of(selected if jobs else plan.create) | {job.queue for job in jobs}
+    queues = queues_of(selected if plan.replay else plan.create) | {job.queue for job in jobs}
     plan.leases = leases_of(target.after(plan.create), queues)
     if jobs and (plan.leases or any(job.exchange for job in jobs)) and not target.broker.has(LEASES_API):
         plan.warnings.append(
@@ -271,6 +271,6 @@ def _hint(remedies: Remedies, target: Target, source: Backup, known: Definitions
         with suppress(OperationError):
             missing = target.compare(earlier, scope.select(earlier.definitions())).create
             if more := identities(missing) - identities(known):
-                command = remedies.command(scope, timestamp(earlier.time), *flags)
+                command = remedies.command(scope, timestamp(earlier.time), *flags, dry_run=True)
                 return f"To include objects deleted before this backup ({len(more)}): {command}"
     return ""

@@ -6,8 +6,9 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain, islice
 
-from rabbitmq_ec2.cluster.backup.archive import MESSAGES
+from rabbitmq_ec2.cluster.backup.archive import MESSAGES, Queue
 from rabbitmq_ec2.cluster.backup.findings import Finding, printable
+from rabbitmq_ec2.cluster.limits import DELAYED
 from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.backup.scope import Scope
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
@@ -28,23 +29,25 @@ class Remedies:
     catalog: Catalog
     options: Sequence[str] = ()
 
-    def command(self, scope: Scope, at: str, *flags: str, attempt: int = 1) -> str:
+    def command(self, scope: Scope, at: str, *flags: str, attempt: int = 1, dry_run: bool = False) -> str:
         """A shell command. It must end its line or its parenthesis, so that it can be copied."""
-        words = ["rabbitmq-ec2", "restore", *self.options]
+        dry_run = dry_run or "--force" in flags  # it revives every deleted user and shovel
+        words = ["rabbitmq-ec2", "restore", *(word for word in self.options if not (dry_run and word == "--yes"))]
         named = [("--vhost", scope.vhost), *(("--queue", name) for name in scope.queues), ("--into", scope.into)]
         for option, value in [*named, ("--attempt", str(attempt) if attempt > 1 else None)]:
             words += [option, value] if value else []
         return printable(shlex.join([*words, *flags, "--at", at]))
 
     def for_messages(self, finding: Finding, backup: Backup, scope: Scope) -> str:
-        """For a queue that the backup could not read. It is about no other, which would get its messages twice."""
+        """For a queue that the backup could not read. --queue can add more than the gap, which the line then says."""
         queue = finding.vhost, finding.name
         if not (earlier := self._without(finding, backup, MESSAGES)):
             return _NOT_FOUND
         if not earlier.count(queue):
             return f"it had no messages in the earlier backup {timestamp(earlier.time)}"
         part = scope if scope.feeds(queue) else scope.narrowed(queue)
-        return f"to use an earlier backup: {self.command(part, timestamp(earlier.time))}"
+        command = self.command(part, timestamp(earlier.time))
+        return f"to use an earlier backup{_duplicates(earlier, part, queue)}: {command}"
 
     def for_definition(self, finding: Finding, backup: Backup, scope: Scope, *, messages: bool) -> str:
         """For an object that the backup lacks. `messages`: whether a queue is wanted with its messages."""
@@ -67,6 +70,18 @@ class Remedies:
                 if all((one.kind, one.vhost, one.name) != gap for one in earlier.manifest.findings):
                     return earlier
         return None
+
+
+def _duplicates(backup: Backup, part: Scope, gap: Queue) -> str:
+    """A clause about what a restore of `part` adds besides the messages of `gap`, if anything."""
+    others = [queue for queue in backup.manifest.counts if queue != gap]
+    fed = any(not name.startswith(DELAYED) for name in part.queues)
+    counts = {
+        "ready": sum(map(backup.count, filter(part.has, others))),
+        "delayed": sum(map(backup.count, filter(part.feeds, others))) if fed else 0,
+    }
+    what = " and ".join(f"{count:,} {kind}" for kind, count in counts.items() if count)
+    return what and f", which can also duplicate up to {what} messages"
 
 
 def _names(backup: Backup, finding: Finding) -> Iterable[str]:

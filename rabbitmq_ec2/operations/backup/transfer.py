@@ -137,7 +137,15 @@ class Job:
     @property
     def key(self) -> str:
         """Identifies the job in its queue."""
-        origin = "" if self.source == self.queue else f" from {json.dumps(self.source)}"
+        return self._key(is_moved=self.source != self.queue)
+
+    @property
+    def share_key(self) -> str:
+        """The key of the jobs that restore one queue's share of the same delayed messages."""
+        return self._key(is_moved=True)
+
+    def _key(self, *, is_moved: bool) -> str:
+        origin = f" from {json.dumps(self.source)}" if is_moved else ""
         return f"{self.backup}{origin}{self.attempt and f' ({self.attempt})'}"
 
     @property
@@ -198,6 +206,8 @@ def restore_messages(
         body["skip_unrouted"] = True
         if job.only is not None:
             body["via"] = (job.target or job.source)[1]
+        elif job.exchange:
+            body["shares"] = job.share_key
         if reason := _refusal(broker, "PUT", _path(job.queue, is_current=is_current), body):
             refused[job] = _REASONS.get(reason, reason)
 

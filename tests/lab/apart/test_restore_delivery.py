@@ -12,6 +12,7 @@ from pika.adapters.blocking_connection import BlockingChannel
 from rabbitmq_ec2.cluster.backup.definitions import cluster_id
 from rabbitmq_ec2.lab.system import run
 from rabbitmq_ec2.operations.backup import commands, restore, transfer
+from rabbitmq_ec2.operations.backup.expiry import Lease, Renewal
 from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.backup.target import Target
 from rabbitmq_ec2.settings.load import load_environment
@@ -172,6 +173,48 @@ def test_unroutable_messages_are_counted_and_the_remedy_adds_only_them(
 
     assert follow(output) + follow(output) == [0, 0]
     assert team.received("q", 90) == bodies
+
+
+@pytest.mark.parametrize("first", ["--messages", "--queue=q"])
+def test_two_remedies_add_a_skipped_message_once(team: Operator, first: str) -> None:
+    with team.channel() as channel:
+        declare_delays(channel)
+        publish(channel, "unbound", numbered(5), "later", **SOON)
+    team.save(5)
+    team.lose()
+    outputs = {scope: team.run(scope, code=4) for scope in ("--messages", "--queue=q")}
+    with team.channel() as channel:
+        for name in ("q", "neighbor"):
+            channel.queue_bind(name, "later", "unbound")
+    assert follow(outputs[first], *outputs.values()) == [0, 0]
+    team.run("--messages")
+    assert team.received("q", 5) == team.received("neighbor", 5) == numbered(5)
+
+
+def test_messages_that_still_wait_without_a_route_are_not_missing(team: Operator) -> None:
+    with team.channel() as channel:
+        declare_delays(channel)
+        publish(channel, "unbound", numbered(5), "later", **SOON)
+        team.save(5)
+        assert "5 delayed messages still wait" in team.run("--messages")
+        channel.queue_bind("q", "later", "unbound")
+    assert team.received("q", 5) == numbered(5)
+    team.run("--messages")
+    assert team.received("q", 0) == []
+
+
+def test_a_queue_that_does_not_answer_fails_only_its_own_renewal(team: Operator, brokers: Brokers) -> None:
+    leases = [Lease((team.vhost, name), 600, None) for name in ("q", "stuck")]
+    with team.channel() as channel:
+        for lease in leases:
+            channel.queue_declare(lease.queue[1], durable=True, arguments={"x-queue-type": "classic"})
+    name = f'rabbit_misc:r(<<"{team.vhost}">>, queue, <<"stuck">>)'
+    stuck = f"amqqueue:get_pid(element(2, rabbit_amqqueue:lookup({name})))"
+    brokers.evaluate(f"sys:suspend({stuck}).")
+    with Renewal(team.api, leases) as renewal:
+        pass
+    brokers.evaluate(f"sys:resume({stuck}).")
+    assert list(renewal.failed) == leases[1:]
 
 
 def test_skipped_messages_survive_a_full_delay_queue(team: Operator) -> None:

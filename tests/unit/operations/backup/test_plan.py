@@ -63,7 +63,7 @@ class Plugin:
                 raise Rejected("POST: HTTP 400: refused")
             for section, items in body.items():
                 self.cluster.definitions[section] = self.cluster.definitions[section] + items
-        elif path.startswith(RESTORE_API):
+        elif path.startswith(f"{RESTORE_API}?"):
             self.requests.append(body)
             state = self.state(*(name := self._queue(path)))
             tally = state["restores"].setdefault(body["backup"], {"position": 0})

@@ -101,8 +101,8 @@ def test_messages_return_after_a_second_accident(cluster, restore, broker, at) -
 def test_a_dry_runs_remedy_is_a_dry_run(cluster, restore, broker, at) -> None:
     replace_cluster(cluster)
     as_release_0_4(cluster)
-    assert (follow(*restore().left_out), broker.depths()) == ([0] * 3, {})
-    assert (follow(*restore("--yes").left_out), broker.depths()) == ([0] * 3, ALL)
+    assert (follow(*restore().left_out), broker.depths()) == ([0], {})
+    assert (follow(*restore("--yes").left_out), broker.depths()) == ([0], ALL)
 
 
 def test_a_queues_missing_virtual_host_returns(cluster, restore, broker, at) -> None:
@@ -114,7 +114,9 @@ def test_a_queues_missing_virtual_host_returns(cluster, restore, broker, at) -> 
 def test_objects_that_were_deleted_before_the_backup_return(cluster, restore, broker, at) -> None:
     cluster.definitions["queues"] = [queue("invoices")]
     cluster.back_up()
-    assert follow(restore(SHOP, "--yes").said) == [0]
+    hint = restore(SHOP, "--yes").said
+    assert (follow(hint), cluster.definitions["queues"]) == ([0], [queue("invoices")])
+    assert follow(hint, confirm=True) == [0]
     assert (cluster.definitions["queues"], broker.depths()) == ([queue("invoices"), queue("orders")], {})
 
 
@@ -144,3 +146,23 @@ def test_an_occupied_stream_is_filled_once_it_is_deleted_or_in_a_copy(cluster, r
     cluster.definitions["queues"].remove(queue("orders"))
     del broker.states[ORDERS]
     assert (restore(*ONE_QUEUE, at, "--yes").code, broker.depths()) == (0, {ORDERS: 2, ("copy", "orders"): 2})
+
+
+def test_one_command_at_the_same_rate_adds_ready_and_delayed_messages_once(cluster, restore, broker) -> None:
+    cluster.definitions |= {"exchanges": [LATER], "bindings": [binding("later", "queue", "orders")]}
+    back_up(cluster, ORDERS, WAITING)
+    replace_cluster(cluster)
+    as_release_0_4(cluster)
+    done = restore("--yes", "--rate=2.5")
+    assert (follow(*done.left_out), broker.depths()) == ([0], {ORDERS: 2, WAITING: 2})
+    assert "--rate 2.5" in done.said
+
+
+@pytest.mark.parametrize(("read", "lost", "kind"), [(ORDERS, WAITING, "ready"), (WAITING, ORDERS, "delayed")])
+def test_an_earlier_backups_duplicates_are_named(cluster, restore, broker, read, lost, kind: str) -> None:
+    cluster.definitions |= {"exchanges": [LATER], "bindings": [binding("later", "queue", "orders")]}
+    back_up(cluster, ORDERS, WAITING)
+    at = back_up(cluster, read, findings=[LACKS_ORDERS[0] | {"name": lost[1]}])
+    [gap] = restore(*ONE_QUEUE, at, "--yes").incomplete
+    assert f"duplicate up to 2 {kind} messages" in gap
+    assert (follow(gap), broker.depths()) == ([0], {ORDERS: 6})

@@ -128,7 +128,7 @@ def test_a_restore_that_release_0_5_left_before_its_first_message_names_the_way_
     as_release_0_5(cluster, at)
     done = restore("--yes")
     assert (done.code, broker.depths()) == (4, {})
-    assert (follow(*done.incomplete), broker.depths()) == ([0] * 3, ALL)
+    assert (follow(*done.incomplete), broker.depths()) == ([0], ALL)
 
 
 @pytest.mark.parametrize("release", ["0.5", "current"])
@@ -151,7 +151,8 @@ def test_after_a_week_a_repetition_fails_and_names_the_command_that_resumes(
     done = restore("--yes")
     assert (done.code, broker.depths()) == (4, {INVOICES: 2, OTHER: 2})
     assert "unfinished" not in restore().said
-    assert (follow(done.incomplete[-1]), broker.depths()) == ([0], ALL)
+    assert (follow(done.incomplete[-1]), broker.depths()) == ([0], {INVOICES: 2, OTHER: 2})
+    assert (follow(done.incomplete[-1], confirm=True), broker.depths()) == ([0], ALL)
 
 
 def test_a_queues_own_progress_adds_no_message_unasked(cluster, restore, broker, at):
@@ -162,7 +163,7 @@ def test_a_queues_own_progress_adds_no_message_unasked(cluster, restore, broker,
     broker.full = set()
     done = restore(SHOP, at, "--yes")
     assert (done.code, broker.depths()) == (4, {})
-    assert (follow(*done.incomplete), broker.depths()) == ([0], {ORDERS: 2})
+    assert (follow(*done.incomplete), broker.depths()) == ([0], {ORDERS: 2, INVOICES: 2})
 
 
 def test_messages_that_were_asked_for_once_are_not_added_by_a_later_plain_restore(cluster, restore, broker, at):
