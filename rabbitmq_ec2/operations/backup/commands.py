@@ -208,9 +208,10 @@ def _next_step(plan: Plan, result: Result) -> str:
     if not (plan.replay and plan.replay.explicit and any(one.forwards_after is not None for one in plan.leases)):
         return f"{repeat}: it resumes, and adds nothing twice."
     twice = "queues that have dead-lettered their messages and expired are filled again, so those arrive twice"
-    if all(line.partition(":")[0] in IDENTITY for line in causes):
+    # --definitions-only would leave a new cluster's recovery open.
+    if plan.replay.running and all(line.partition(":")[0] in IDENTITY for line in causes):
         return f"{repeat} with --definitions-only and without --messages or --attempt. Otherwise, {twice}."
-    return f"{repeat}: it resumes, but {twice}. To avoid that, restore only the unfinished queues with --queue."
+    return f"{repeat}: it resumes, but {twice}."
 
 
 def _request(scope: Scope, at: datetime | None, attempt: int, *, messages: bool, definitions_only: bool) -> Request:

@@ -96,7 +96,7 @@ class Replay:
         elif (done != job.total or skipped) and not self._is_asked(target, queue[0]):
             if done is None:
                 why = "this cluster is not new, and may have delivered them"
-                self.left_out.append(f"{line} ({why}; to add them anyway: {self.command()})")
+                self.left_out.append(f"{line} ({why}; to fill all such queues: {self.command()})")
             elif done == job.total:
                 self.gaps.append(self.unrouted(job, skipped))
             else:
@@ -104,7 +104,9 @@ class Replay:
         elif isinstance(state, str):
             self.obstacles.append(f"{line} ({state})")
         elif done is None and not (self.explicit or target.is_untouched(queue)):
-            self.gaps.append(f"{line} (an earlier restore may have added them; to add them anyway: {self.command()})")
+            self.gaps.append(
+                f"{line} (an earlier restore may have added them; to fill all such queues: {self.command()})"
+            )
         elif state and not done and (why := self._objection(job, state, is_begun=done == 0, is_pinned=is_pinned)):
             self.obstacles.append(f"{line} ({why})")
         else:
@@ -133,7 +135,7 @@ class Replay:
             return "they could push out live messages; delete the queue first, or use --into"
         # An --at in the future can select another backup the next time.
         if not (is_begun or is_pinned) and any(not key.startswith(str(self.backup)) for key in state.restores):
-            return f"it was restored from another backup; to add this one too: {self.command()}"
+            return f"it was restored from another backup; to add this one to all queues: {self.command()}"
         return ""
 
 

@@ -88,6 +88,7 @@ def _send(replay: Replay, jobs: list[Job], target: Target, result: Result, mibps
             result.warnings.append(f"a node failed, so up to {outcome.uncertain:,} messages are twice in {queue}")
         if outcome.waiting:
             say(f"{outcome.waiting:,} delayed messages still wait in the cluster, and were not added: {queue}")
+            say("They reach only the queues that are bound when they are due.")
 
 
 def _routable(plan: Plan, replay: Replay, result: Result) -> list[Job]:
