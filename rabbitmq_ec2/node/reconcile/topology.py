@@ -54,6 +54,11 @@ class Topology:
                 self._unlisted -= keys
         run.ledger.owned -= known - self._found.keys() - self.wanted.keys() - self._unlisted
 
+    def deleted_virtual_hosts(self, run: Run) -> set[Key]:
+        """After `read`: the declared ones that existed before, and are missing."""
+        missing = (run.ledger.owned & self.wanted.keys()) - self._found.keys() - self._unlisted
+        return {key for key in missing if key.kind == "vhosts"}
+
     def _read_bindings(self, run: Run, keys: set[Key]) -> set[Key]:
         """Returns those of `keys` whose state is known."""
         sources = {key: (key.vhost, json.loads(key.name)[0]) for key in keys}

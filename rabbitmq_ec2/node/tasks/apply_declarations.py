@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 
-from rabbitmq_ec2.cluster.applied_objects import LEDGER, Ledger
+from rabbitmq_ec2.cluster.applied_objects import LEDGER, Key, Ledger
 from rabbitmq_ec2.cluster.declarations import REQUEST, Revision
 from rabbitmq_ec2.cluster.errors import Conflict, NotYet
 from rabbitmq_ec2.cluster.health import has_majority
@@ -22,6 +22,10 @@ CHECKPOINT_SECONDS = 5.0
 REFUSED_SECONDS, FAILING_SECONDS = 3.0, 120.0
 """How long refusals, and other errors, are retried before the deployment fails. A node may be restarting, and Secrets
 Manager is eventually consistent."""
+
+DELETION_SECONDS, DELETION_WAITS = 5.0, 12
+"""RabbitMQ stops a deleted virtual host and removes its files only after it has left the listing. One that is created
+again meanwhile can end up stopped, or without its files. The wait is repeated while more are being deleted."""
 
 MAX_PROBLEMS = 20
 
@@ -84,8 +88,18 @@ class ApplyDeclarations:
         self._failing_since: float | None = None
         self._revision, self._begun_at = revision.id, self._host.clock.now()
 
-    def _apply(self, run: Run, revision: Revision, *, has_succeeded: bool) -> None:
+    def _read(self, run: Run) -> None:
         self._topology.read(run)
+        awaited: set[Key] = set()
+        for _ in range(DELETION_WAITS):
+            if (deleted := self._topology.deleted_virtual_hosts(run)) <= awaited:
+                return
+            awaited = deleted
+            self._host.clock.sleep(DELETION_SECONDS)
+            self._topology.read(run)
+
+    def _apply(self, run: Run, revision: Revision, *, has_succeeded: bool) -> None:
+        self._read(run)
         self._topology.apply(run, "vhosts", "vhost-limits")
         with run.attempt(step="limits"):
             self._limits.hold(run)

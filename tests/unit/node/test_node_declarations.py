@@ -216,3 +216,12 @@ def test_a_policy_is_not_narrowed_before_its_other_parts_exist(cluster):
         "PUT policies/shop/p%3Astreams",
         "PUT policies/shop/p",
     ]
+
+
+def test_a_deleted_virtual_host_returns_only_after_rabbitmq_had_time_to_remove_it(cluster):
+    asked_at = {}
+    del cluster.objects["vhosts/shop"]
+    cluster.on_request = lambda path: asked_at.setdefault(path, cluster.world.clock.monotonic())
+    cluster.passes(1)
+    assert "vhosts/shop" in cluster.objects
+    assert asked_at["vhosts/shop"] - asked_at["vhosts"] == 5
