@@ -171,6 +171,7 @@ def test_the_dashboard_draws_what_the_alarms_watch(synthesis: Synthesis) -> None
     watched = {alarm["MetricName"] for alarm in synthesis.properties(ALARM) if "MetricName" in alarm}
     # Mostly 0, or mostly 1: their alarms say as much as a line would.
     silent = {names.RUNNING, names.CONSUL_LEADER, names.UNFINISHED_ROTATIONS, "Errors"} & watched
+    silent |= {names.STOPPED_VHOSTS, names.STUCK_DEAD_LETTERS}
     silent |= {name for name in watched if "Backup" in name}  # `status` shows their age
     assert {name for name in watched if f'"{name}"' not in body} == silent
 
