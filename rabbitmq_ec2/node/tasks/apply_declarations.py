@@ -96,6 +96,8 @@ class ApplyDeclarations:
                 return
             awaited = deleted
             self._host.clock.sleep(DELETION_SECONDS)
+            run.listed_routes.clear()
+            run.problems.clear()
             self._topology.read(run)
 
     def _apply(self, run: Run, revision: Revision, *, has_succeeded: bool) -> None:
