@@ -201,7 +201,8 @@ def test_a_queue_with_a_stopped_member_is_not_shown_as_fully_replicated():
 def test_inspecting_dead_letters_is_not_reported_as_a_redelivery_loop():
     rates = {"redeliver_details": {"rate": 2}, "deliver_get_details": {"rate": 2}}
     queues = [{"vhost": "/", "name": name, "message_stats": rates} for name in ("dead-letter", "unroutable", "orders")]
-    [warning] = queue_warnings(Mock(get=Mock(side_effect=[queues, []]), plugin_status=list))
+    broker = Mock(get=Mock(side_effect=[queues, []]), plugin_status=list, list_if_offered=lambda _: [])
+    [warning] = queue_warnings(broker)
     assert warning.startswith("queue orders in /: redelivery loop")
 
 

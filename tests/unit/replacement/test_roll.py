@@ -35,6 +35,7 @@ def model(tmp_path, monkeypatch):
     for module in (commands, replace):
         monkeypatch.setattr(module, "read_nodes", read_nodes)
     monkeypatch.setattr(commands, "Deployment", lambda _: SimpleNamespace(aws=made))
+    monkeypatch.setattr(commands, "closing_warnings", lambda _: [])
     monkeypatch.setattr(replace, "NodeTable", lambda _: made.table)
     monkeypatch.setattr(replace, "survey", lambda _: None)
     monkeypatch.setattr(replace, "objections", lambda _: made.alarms)
@@ -46,6 +47,13 @@ def model(tmp_path, monkeypatch):
 
 def roll():
     return CliRunner().invoke(command_line.app, ["roll", "--yes", "--since", SINCE])
+
+
+def test_a_stopped_virtual_host_is_named_at_the_end_and_holds_no_node(model, monkeypatch):
+    monkeypatch.setattr(commands, "closing_warnings", lambda _: ["virtual host shop is stopped"])
+    done = roll()
+    assert (done.exit_code, model.stopped) == (0, NAMES)
+    assert done.stdout.endswith(f"replaced: {A}, {B}, {C}\nwarning: virtual host shop is stopped\n")
 
 
 def test_each_node_is_replaced_once_and_the_same_command_then_replaces_none(model):
