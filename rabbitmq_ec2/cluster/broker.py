@@ -57,12 +57,15 @@ class Broker:
 
     def optional_list(self, path: str) -> list[dict[str, Any]]:
         """The list at `/api/<path>`; empty if there is no such path."""
-        return self.list_if_offered(path) or []
+        return self.list_if_offered(path, absent=(404,)) or []
 
-    def list_if_offered(self, path: str) -> list[dict[str, Any]] | None:
-        """The list at `/api/<path>`; None if there is no such path."""
+    def list_if_offered(self, path: str, absent: Collection[int] = (400, 404)) -> list[dict[str, Any]] | None:
+        """The list at `/api/<path>`; None if there is no such path.
+
+        RabbitMQ takes an unknown path for a file, and answers 400 if it holds `%2F`.
+        """
         answer = self._read(path)
-        if answer.status == 404:
+        if answer.status in absent:
             return None
         if answer.status != 200 or not isinstance(answer.body, list):
             raise _failure("GET", path, answer)

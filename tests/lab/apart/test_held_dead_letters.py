@@ -137,3 +137,17 @@ def test_letters_that_pass_through_neither_count_as_stuck_nor_block_a_change(bro
             done.set()
     for publisher in publishers:
         publisher.result()
+
+
+@pytest.mark.drill
+def test_without_the_plugin_the_statistics_decide_also_in_the_default_virtual_host(tmp_path, name):
+    with plain_brokers(broker_image(), tmp_path, count=1, plugins=(), cluster=34) as stock:
+        run = Run(management(stock), Declarations(CAPS))
+        ReconcileLimits().hold(run)
+        assert run.problems == []
+        with stock.channel() as channel:
+            queue(channel, name, message_ttl=0, dead_letter_exchange="missing")
+            send(channel, name, 5)
+        eventually(lambda: stock.api("GET", f"queues/%2F/{name}").get("messages_dlx") == 5)
+        with pytest.raises(Rejected, match=rf"queue {name} \(5\)"):
+            require_kept(run.broker, "/", [Change("policies", name, policy(name, OWN))])

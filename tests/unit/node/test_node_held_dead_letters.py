@@ -29,7 +29,7 @@ def test_only_letters_that_pass_through_let_a_change_proceed(monkeypatch, readin
             "policies": [{"name": name, **policy} for name, policy in limits.policies().items()],
             "operator-policies": [],
         }[path.split("/")[2]]
-        return Answer(404 if body is None else 200, body)
+        return Answer(400 if body is None else 200, body)
 
     slept = []
     monkeypatch.setattr(held_dead_letters, "time", SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept)))
