@@ -143,7 +143,7 @@ def test_a_queue_whose_only_member_is_lost_is_deleted_and_declared_again(operato
     with operator.channel() as channel:
         channel.queue_declare("single", durable=True, arguments={"x-quorum-initial-group-size": 1})
     operator.everywhere(f"ra:force_delete_server(quorum_queues, {MEMBER % 'single'}).")
-    operator.run("delete_queue", next(iter(operator.hosts.values())), QUEUE="single")
+    operator.run("delete_queue QUEUE", next(iter(operator.hosts.values())), QUEUE="single")
     with operator.channel() as channel:
         publish(channel, "single", 5)
         assert consume(channel, "single", 5) == list(range(5))
