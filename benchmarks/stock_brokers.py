@@ -1,4 +1,4 @@
-"""Restarts the lab's brokers with RabbitMQ's defaults, as the baseline of `benchmarks.streams`."""
+"""Runs stock RabbitMQ on the lab's hosts, as the baselines of `benchmarks.streams`."""
 
 import time
 from collections.abc import Callable
@@ -21,17 +21,36 @@ START_SECONDS, SETTLED_SECONDS = 120.0, 5.0
 PLACE = "/run/benchmark"
 DROPIN = "/run/systemd/system/rabbitmq-server.service.d/99-benchmark.conf"
 
+DATA = "/mnt/rabbitmq/benchmark"
+"""On the same storage as the cluster's data, but without its policies and queues."""
+
+USERS = "/run/benchmark-users.json"
+ONLY_USERS = """import json, sys
+found = json.load(sys.stdin)
+permissions = [one for one in found["permissions"] if one["vhost"] == "/"]
+json.dump({"users": found["users"], "vhosts": [{"name": "/"}], "permissions": permissions}, sys.stdout)
+"""
+EXPORT_USERS = f"""install -m 600 -o rabbitmq /dev/null {USERS}
+rabbitmqctl -q export_definitions - | python3 -c '{ONLY_USERS}' > {USERS}
+"""
+IMPORT_USERS = ("definitions.import_backend = local_filesystem", f"definitions.local.path = {USERS}")
+
 STOP = f"""systemctl stop rabbitmq-node-agent rabbitmq-server
 rm -rf {PLACE} {DROPIN}
 mkdir -p {PLACE} $(dirname {DROPIN})
 """
-OTHER = f"""grep -v ERL_ARGS /etc/rabbitmq/rabbitmq-env.conf > {PLACE}/env.conf
+OTHER = f"""cd /etc/rabbitmq
+install -d -o rabbitmq -g rabbitmq {DATA}
+echo '[rabbitmq_management,rabbitmq_stream,rabbitmq_stream_management].' > {PLACE}/enabled_plugins
+grep -v ERL_ARGS rabbitmq-env.conf > {PLACE}/env.conf
 cat > {DROPIN} << END
 [Service]
 Environment=RABBITMQ_CONF_ENV_FILE={PLACE}/env.conf RABBITMQ_CONFIG_FILE={PLACE}/rabbitmq
 Environment=RABBITMQ_CONFIG_FILES={PLACE}/none RABBITMQ_ADVANCED_CONFIG_FILE={PLACE}/none
+Environment=RABBITMQ_ENABLED_PLUGINS_FILE={PLACE}/enabled_plugins RABBITMQ_MNESIA_BASE={DATA}
 END
 """
+WITH_TLS = f"grep inet_tls rabbitmq-env.conf >> {PLACE}/env.conf\n"
 START = "systemctl daemon-reload; systemctl start --no-block rabbitmq-server"
 
 
@@ -42,14 +61,27 @@ class Hosts:
         environment = deployment.environment
         self._lab, self._names = Lab(environment), [node.name for node in environment.nodes]
 
-    def restart_as_stock(self, keep: str) -> None:
-        """Restarts all brokers with only those lines of the project's configuration that match the pattern `keep`."""
-        kept = f"cd /etc/rabbitmq; grep -hE '{keep}' rabbitmq.conf conf.d/*.conf > {PLACE}/rabbitmq.conf\n"
-        self._run(STOP + OTHER + kept + START)
+    def restart_as_stock(self, keep: str, *, tls: bool = False) -> None:
+        """Replaces the brokers with a cluster that has no agent, no plugin of this project and its own data.
+
+        It gets those lines of the project's configuration that match the pattern `keep`, and with `tls` also the
+        project's TLS between the nodes.
+        """
+        kept = f"grep -hE '{keep}' rabbitmq.conf conf.d/*.conf > {PLACE}/rabbitmq.conf\n"
+        peers = [f"cluster_formation.classic_config.nodes.{n} = rabbit@{name}" for n, name in enumerate(self._names, 1)]
+        added = "".join(f"echo '{line}' >> {PLACE}/rabbitmq.conf\n" for line in (*peers, *IMPORT_USERS))
+
+        self._run(f"if [ ! -s {USERS} ]; then {EXPORT_USERS} fi")
+        self._run(STOP)  # on all hosts first, because both clusters have the same node names
+        self._run(OTHER + kept + added + (WITH_TLS if tls else "") + START)
+
+    def remove_stock_data(self) -> None:
+        self._run(f"rm -rf {DATA} {USERS}")
 
     def restore(self) -> None:
         """Restarts all brokers with the project's configuration and agent."""
-        self._run(STOP + START)
+        self._run(STOP)
+        self._run(START)
         self._run("systemctl start rabbitmq-node-agent")
 
     def _run(self, script: str) -> None:

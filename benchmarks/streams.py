@@ -1,26 +1,32 @@
-"""Confirmed 100-byte messages a second through the load balancer: streams and AMQP, here and with RabbitMQ's defaults.
+"""Confirmed 100-byte messages a second and broker CPU for each: streams and AMQP, here and on stock RabbitMQ.
 
-    python -m benchmarks.streams --env local [--seconds 10] [--skip-stock]
+    python -m benchmarks.streams --env local [--seconds 5] [--rounds 9] [--client-tls] [--skip-stock]
 
-Needs a deployed lab with `access.protocols.stream`, a C compiler and 11 GB of disk, and takes about six minutes.
+Needs a deployed lab with `access.protocols.stream`, a C compiler and 11 GB of disk. A round takes about 3 minutes.
 Each case is a `loadtest`: three replicas, consumers that run meanwhile, and every message accounted for.
 A stream's confirm means replicated; a quorum queue's means synced too.
 
-For the stock cases the same brokers restart with RabbitMQ's defaults, without the agent and without TLS between nodes.
-They keep their listeners, plugins and policies.
+Each round runs the hosts' brokers in three ways, in a rotating order: as this project, and as stock RabbitMQ with and
+without TLS between the nodes. Those two have neither the plugin, the agent nor the policies.
+A ratio is the geometric mean of the rounds' ratios, with its 95% confidence interval. The clients are the same in every
+run, so dividing the brokers' CPU by theirs cancels most changes in the machine's speed.
 """
 
 import argparse
+import statistics
 import sys
 import time
+from collections import defaultdict
 from dataclasses import replace
 
 from rich.console import Console
 from rich.table import Table
 
 from benchmarks.progress import say
+from benchmarks.ratios import paired_ratio
 from benchmarks.stock_brokers import OURS, SETTLED_SECONDS, Hosts, patiently
 from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.loadtest import streams
@@ -44,6 +50,17 @@ COLUMNS = ("confirmed/s", "99 % ms", "broker µs", "client µs", "bytes", "lost"
 
 LISTENERS = r"^(listeners|ssl_options|management\.(ssl|tcp)|stream\.(listeners|advertised|replication\.port))"
 """What the load balancers need in any configuration."""
+
+KEPT = rf"{LISTENERS}|^queue_leader_locator"
+"""Stock brokers also spread their leaders, or they would do other work than ours."""
+
+STOCK_WITH_TLS, STOCK = "stock with TLS", "stock"
+
+WARM_UP_SECONDS = 1
+"""Of each case after a restart. With their setup, these outlast the loading of modules and the agent's first tasks."""
+
+Samples = dict[tuple[str, str, str], list[float]]
+"""One value for each round, by case, column and brokers."""
 
 
 def measure(deployment: Deployment, plan: Plan) -> tuple[list[str], list[str]]:
@@ -69,42 +86,81 @@ def await_cluster(deployment: Deployment) -> None:
     time.sleep(2 * SETTLED_SECONDS)  # two health checks
 
 
+def restart(deployment: Deployment, brokers: str) -> None:
+    """Also checks that only this project's brokers have its plugin and policies."""
+    if brokers == OURS:
+        Hosts(deployment).restore()
+    else:
+        Hosts(deployment).restart_as_stock(KEPT, tls=brokers == STOCK_WITH_TLS)
+    await_cluster(deployment)
+
+    broker = broker_of(deployment)
+    found = {"x-delayed-message" in broker.exchange_types(), bool(broker.get("operator-policies", list))}
+    if found != {brokers == OURS}:
+        raise OperationError(f"the brokers did not restart as {brokers}", "Deploy a new lab.")
+
+
+def warm_up(deployment: Deployment, plans: dict[str, Plan]) -> None:
+    for plan in plans.values():
+        measure(deployment, replace(plan, duration=WARM_UP_SECONDS))
+
+
+def measure_cases(deployment: Deployment, brokers: str, plans: dict[str, Plan], samples: Samples) -> None:
+    for name, plan in plans.items():
+        figures, wrong = measure(deployment, plan)
+        row = dict(zip(COLUMNS, figures, strict=True))
+        say(f"{brokers}; {name}: {' | '.join(f'{value} {column}' for column, value in row.items())}")
+        if wrong:
+            raise OperationError(f"{brokers}, {name}: {'; '.join(wrong)}", "See the brokers' logs.")
+
+        rate, broker, client = (float(row[one].replace(",", "")) for one in ("confirmed/s", "broker µs", "client µs"))
+        samples[name, "confirmed/s", brokers].append(rate)
+        samples[name, "broker µs", brokers].append(broker)
+        samples[name, "broker/client CPU", brokers].append(broker / client)
+
+
+def summary(samples: Samples, baselines: list[str]) -> Table:
+    table = Table("load", "median", OURS, *baselines, *(f"ratio to {name}" for name in baselines))
+
+    for name, column in dict.fromkeys(key[:2] for key in samples):
+        ours, *others = (samples[name, column, brokers] for brokers in (OURS, *baselines))
+        medians = [f"{statistics.median(values):,.2f}" if values else "" for values in (ours, *others)]
+        table.add_row(name, column, *medians, *(paired_ratio(ours, other) for other in others))
+    return table
+
+
 def main() -> None:
     """Measures and prints the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--env", default="local")
-    parser.add_argument("--seconds", type=float, default=10, help="of publishing in each case")
+    parser.add_argument("--seconds", type=float, default=5, help="of publishing in each case")
+    parser.add_argument("--rounds", type=int, default=9, help="four times as many halve a ratio's interval")
+    parser.add_argument("--client-tls", action="store_true", help="connect the clients with TLS")
     parser.add_argument("--skip-stock", action="store_true", help="restart no broker")
     arguments = parser.parse_args()
     deployment = Deployment(load_environment(arguments.env))
     if streams.endpoint(deployment, STREAMS) == streams.endpoint(deployment, replace(STREAMS, tls=True)):
         raise OperationError(f"{arguments.env} has no plain stream listener", "Use a lab that allows plaintext.")
-    table = Table("brokers", "load", "TLS", *COLUMNS, title=f"messages of {SIZE} bytes; CPU and storage per message")
-    problems: list[str] = []
 
-    def cases(brokers: str) -> None:
-        for name, plan in CASES.items():
-            for tls in ("no", "yes"):
-                figures, wrong = measure(deployment, replace(plan, duration=arguments.seconds, tls=tls == "yes"))
-                say(f"{brokers}; {name}; TLS {tls}: {' | '.join(figures)}")
-                table.add_row(brokers, name, tls, *figures)
-                problems.extend(f"{brokers}, {name}: {problem}" for problem in wrong)
+    plans = {name: replace(plan, duration=arguments.seconds, tls=arguments.client_tls) for name, plan in CASES.items()}
+    baselines = [] if arguments.skip_stock else [STOCK_WITH_TLS, STOCK]
+    order, running = [OURS, *baselines], ""
+    samples: Samples = defaultdict(list)
 
     try:
-        cases(OURS)
-        if not arguments.skip_stock:
-            hosts = Hosts(deployment)
-            try:
-                hosts.restart_as_stock(keep=LISTENERS)
-                await_cluster(deployment)
-                cases("stock")
-            finally:
-                hosts.restore()
-            await_cluster(deployment)
+        for _ in range(arguments.rounds):
+            for brokers in order:
+                if baselines and brokers != running:
+                    restart(deployment, brokers)
+                    warm_up(deployment, plans)
+                    running = brokers
+                measure_cases(deployment, brokers, plans, samples)
+            order.insert(0, order.pop())  # the last goes first, which saves a restart
     finally:
-        Console(highlight=False, width=140).print(table)
-    if problems:
-        sys.exit("\n".join(problems))
+        Console(highlight=False, width=160).print(summary(samples, baselines))
+        if baselines:
+            restart(deployment, OURS)
+            Hosts(deployment).remove_stock_data()
 
 
 if __name__ == "__main__":
