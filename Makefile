@@ -11,7 +11,7 @@ export PYTHONPATH := $(CURDIR)
 MAKEFLAGS += --no-print-directory
 
 .DEFAULT_GOAL := help
-.PHONY: help setup runtime dev check preflight deploy destroy diff synth bootstrap status password mirror test quick-lab quick-checks test-rest test-all test-combinations test-clients test-nfs test-upgrade qualify lint-and-unit checks images lint unit proof lab-test plugin-test schema docs snapshots picture requirements benchmark benchmark-recovery benchmark-messaging example drill drill-changes drill-migration
+.PHONY: help setup runtime dev check preflight deploy destroy diff synth bootstrap status password mirror test quick-lab quick-unit quick-lint test-rest test-all test-combinations test-clients test-nfs test-upgrade qualify lint-and-unit checks images lint unit proof lab-test plugin-test schema docs snapshots picture requirements benchmark benchmark-recovery benchmark-messaging example drill drill-changes drill-migration
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1|\2/' | column -t -s '|'
@@ -65,15 +65,17 @@ QUICK_LAB := $(addprefix tests/lab/,apart/test_combinations.py test_deploy.py te
 # The lab's tests mostly wait, so the other checks run beside them.
 test: ## lint, snapshots, fast unit tests, a sample of queue features, and a lab cluster that loses nodes
 	@tests/progress.sh setup ./setup.sh tests
-	@$(MAKE) --jobs=2 quick-lab quick-checks
+	@$(MAKE) --jobs=3 quick-lab quick-unit quick-lint
 
 # Both use an xdist worker, because only those wait for a file that has the marker `alone`.
 quick-lab:
 	@tests/progress.sh lab .venv/bin/pytest -q -x -n 1 --dist loadfile --no-loadscope-reorder $(QUICK_LAB)
 
-quick-checks:
-	@tests/progress.sh lint $(MAKE) lint
-	@tests/progress.sh unit .venv/bin/pytest -q -n 1 -m "not proof and not drill" $(QUICK_UNIT)
+quick-unit:
+	@tests/progress.sh unit nice .venv/bin/pytest -q -n 1 -m "not proof and not drill" $(QUICK_UNIT)
+
+quick-lint:
+	@tests/progress.sh lint nice $(MAKE) lint
 
 test-rest: ## the other unit, template and lab tests, which CI runs after `make test`
 	@tests/progress.sh setup ./setup.sh tests

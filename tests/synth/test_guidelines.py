@@ -18,7 +18,7 @@ from cfnlint.runner import Runner, run_template_by_data  # type: ignore[import-u
 
 from rabbitmq_ec2.settings.ebs import Ebs
 from rabbitmq_ec2.settings.environment import Messaging
-from tests.synth.synthesis import Synthesis, Synthesiser, load, synthesise
+from tests.synth.synthesis import ENVIRONMENTS, Synthesiser, load, synthesise
 
 ACCEPTED_BY_CFN_LINT = ["W3010"]  # "avoid hardcoding availability zones": a node's name and data belong to a named zone
 
@@ -27,9 +27,11 @@ def apply_pack(app: cdk.App) -> None:
     cdk.Validations.of(app).add_plugins(cdk_nag.AwsSolutionsChecks(app))
 
 
-def test_the_aws_solutions_pack_finds_nothing_that_is_not_acknowledged(synthesis: Synthesis, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ENVIRONMENTS)
+def test_the_aws_solutions_pack_and_cfn_lint_find_nothing_that_is_not_acknowledged(name: str, tmp_path: Path) -> None:
     # A violation makes synthesis fail, with the rule and the construct in its output.
-    synthesise(synthesis.environment, tmp_path, apply_pack)
+    for kind, template in synthesise(load(name), tmp_path, apply_pack).templates.items():
+        assert lint(json.dumps(template)) == [], kind
 
 
 def test_the_aws_solutions_pack_is_really_applied(tmp_path: Path) -> None:
@@ -58,11 +60,6 @@ def lint(template: str) -> list[str]:
     decoded, errors = decode_str(template)
     assert not errors
     return [f"{match.rule.id} {match.message}" for match in run_template_by_data(decoded, config, rules)]
-
-
-def test_cfn_lint_finds_nothing(synthesis: Synthesis) -> None:
-    for kind, template in synthesis.templates.items():
-        assert lint(json.dumps(template)) == [], kind
 
 
 def test_cfn_lint_is_really_applied(synthesised: Synthesiser) -> None:
