@@ -14,6 +14,7 @@ MYPY = tomllib.loads((PROJECT / "pyproject.toml").read_text())["tool"]["mypy"]
 
 def used_modules():
     files = [file for name in MYPY["files"] for file in (PROJECT / name, *(PROJECT / name).rglob("*.py"))]
+    files.append(PROJECT / "tests/synth/test_construct_settings.py")  # it runs mypy on a user's app
     source = "\n".join(file.read_text() for file in files if file.is_file())
     mentions = re.findall(r"(?:from aws_cdk import |cdk\.)(\([^)]*\)|\w+(?:, \w+)*)", source)
     names = {f"aws_cdk.{word}" for word in re.findall(r"\b[a-z]\w+", " ".join(mentions))}
