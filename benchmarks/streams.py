@@ -87,17 +87,21 @@ def await_cluster(deployment: Deployment) -> None:
 
 
 def restart(deployment: Deployment, brokers: str) -> None:
-    """Also checks that only this project's brokers have its plugin and policies."""
     if brokers == OURS:
         Hosts(deployment).restore()
     else:
         Hosts(deployment).restart_as_stock(KEPT, tls=brokers == STOCK_WITH_TLS)
     await_cluster(deployment)
 
+
+def require_brokers(deployment: Deployment, brokers: str) -> None:
+    """Only this project's brokers have its plugin and policies. A run that was killed can leave the others."""
     broker = broker_of(deployment)
     found = {"x-delayed-message" in broker.exchange_types(), bool(broker.get("operator-policies", list))}
     if found != {brokers == OURS}:
-        raise OperationError(f"the brokers did not restart as {brokers}", "Deploy a new lab.")
+        raise OperationError(
+            f"the brokers do not run as {brokers}", "Restore them: run with only --env and --rounds 0."
+        )
 
 
 def warm_up(deployment: Deployment, plans: dict[str, Plan]) -> None:
@@ -106,6 +110,8 @@ def warm_up(deployment: Deployment, plans: dict[str, Plan]) -> None:
 
 
 def measure_cases(deployment: Deployment, brokers: str, plans: dict[str, Plan], samples: Samples) -> None:
+    require_brokers(deployment, brokers)
+
     for name, plan in plans.items():
         figures, wrong = measure(deployment, plan)
         row = dict(zip(COLUMNS, figures, strict=True))
@@ -157,10 +163,13 @@ def main() -> None:
                 measure_cases(deployment, brokers, plans, samples)
             order.insert(0, order.pop())  # the last goes first, which saves a restart
     finally:
-        Console(highlight=False, width=160).print(summary(samples, baselines))
-        if baselines:
-            restart(deployment, OURS)
-            Hosts(deployment).remove_stock_data()
+        try:
+            if samples:
+                Console(highlight=False, width=160).print(summary(samples, baselines))
+        finally:  # Ctrl-C also closes a pipe
+            if baselines:
+                restart(deployment, OURS)
+                Hosts(deployment).remove_stock_data()
 
 
 if __name__ == "__main__":
