@@ -50,6 +50,7 @@ ACCEPTED = {
     "9ba9afa": set(),
     "4caf491": set(),
     "ad50375": set(),
+    "111420d1": set(),
 }
 
 
