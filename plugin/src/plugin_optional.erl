@@ -4,7 +4,8 @@
 
 %% The modules that work only together, and what is lost without them. Guards say that themselves (safeguard_code).
 features() ->
-    [{[quorum_failover], "Queues take longer to elect a leader after a node is lost."},
+    [{[migration_inlet], "A migrated message shows another exchange than the one to which it was published."},
+     {[quorum_failover], "Queues take longer to elect a leader after a node is lost."},
      {[quorum_recovery], "A starting broker recovers its queues one at a time."},
      {[quorum_repair], "An incomplete queue or a replica that kept crashing waits until its broker restarts."},
      {[safeguard_dead_letters, safeguard_workers], "Crashing dead-letter workers can stop dead-lettering for all teams."},

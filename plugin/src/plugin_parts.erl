@@ -72,7 +72,8 @@ problem(Seconds) ->
 status() ->
     case rabbit:is_booted() of
         true -> #{node => node(), parts => #{Part => state(Part) || Part <- ?PARTS}, problem => problem(?SHOWN),
-                  near_delivery_limit => safeguard_redeliveries:recent(), left_out => plugin_optional:left_out()};
+                  near_delivery_limit => safeguard_redeliveries:recent(), left_out => plugin_optional:left_out(),
+                  migration_inlets => runs(migration_inlet)};
         false -> null
     end.
 
