@@ -14,8 +14,12 @@ INSIDE = (
     *("cdk.json", "package.json", "requirements.txt"),
     # What the manual links to.
     *("CHANGELOG.md", "CONTRIBUTING.md", "messaging/README.md", "examples/construct", "examples/ecs"),
+    "LICENSE",
 )
 """Top-level paths that the wheel carries inside the package. `installation.shipped` finds them in either place."""
+
+CLIENT_EXAMPLES = "tests/lab/clients/*[aA]pp.*"
+"""The applications that docs/clients.md links to, without their tests."""
 
 STRAY = ("__pycache__", ".*", "*~", "*.orig", "*.rej", "cdk.out")
 
@@ -32,7 +36,7 @@ class OnePackage(BuildHookInterface):
         _copy(root / "rabbitmq_ec2", package, "stacks")
         for path in INSIDE:
             _copy(root / path, package / path)
-        _copy(root / "docs", package / "docs", "*.py")
+        _copy_manual(root, package)
         _copy(root / "messaging", package / "_messaging", "tests", "testing", "dist", "hatch_*", "*.toml", "*.md")
         for module in package.rglob("*.py"):
             source = module.read_bytes()
@@ -44,9 +48,19 @@ class OnePackage(BuildHookInterface):
             self._staging.cleanup()
 
 
+def _copy_manual(root: Path, package: Path) -> None:
+    _copy(root / "docs", package / "docs", "*.py")
+    for example in root.glob(CLIENT_EXAMPLES):
+        _copy(example, package / example.relative_to(root))
+
+    # The repository has the pages beside the package, and the wheel has them inside it.
+    for page in (package / "docs").rglob("*.md"):
+        page.write_bytes(page.read_bytes().replace(b"../rabbitmq_ec2/", b"../"))
+
+
 def _copy(source: Path, target: Path, *ignored: str) -> None:
     if source.is_dir():
         shutil.copytree(source, target, ignore=shutil.ignore_patterns(*STRAY, *ignored), dirs_exist_ok=True)
     else:
-        target.parent.mkdir(exist_ok=True)
+        target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(source, target)

@@ -109,12 +109,12 @@ def test_every_page_that_a_message_or_an_alarm_names_is_installed(project, manua
     assert [link for link in named if not resolves(manual.parent / "CHANGELOG.md", link)] == []
 
 
-def test_the_installed_manual_has_the_pages_and_pictures_that_it_links_to(manual):
+def test_the_installed_manual_has_every_file_that_it_links_to(manual):
     found = [(page, link) for page in manual.parent.rglob("*.md") for link in links(page)]
-    wanted = [(page, link) for page, link in found if re.search(r"\.(md|png)\b", link)]
 
-    assert (manual / "README.md", "../CHANGELOG.md") in wanted
-    assert [(page.name, link) for page, link in wanted if not resolves(page, link)] == []
+    assert (manual / "README.md", "limits.md") in found
+    assert (manual / "clients.md", "../tests/lab/clients/celery_app.py") in found
+    assert [(page.name, link) for page, link in found if not resolves(page, link)] == []
 
 
 def test_the_requirements_of_a_clone_include_the_test_runner():
