@@ -13,6 +13,7 @@ from rabbitmq_ec2.operations.migrate.emptying import Emptying, State
 from rabbitmq_ec2.operations.migrate.federation import Federation
 from rabbitmq_ec2.operations.migrate.ledger import Ledger
 from rabbitmq_ec2.operations.migrate.migration_file import Migration, load_migration
+from rabbitmq_ec2.operations.migrate.planning import keep_plan
 from rabbitmq_ec2.operations.migrate.plugins import disable, enable
 from rabbitmq_ec2.operations.migrate.shovels import Shovels
 from rabbitmq_ec2.operations.migrate.sides import Sides, answered, open_sides
@@ -63,15 +64,16 @@ def plugins_off(sheet: Sheet = SHEET) -> None:
 
 @command(federate, "on")
 def federate_on(sheet: Sheet = SHEET) -> None:
-    """Federate the exchanges that feed the sheet's queues. Run it again after bindings change."""
+    """Federate the sheet's exchanges, except those whose copies would do harm. Run it again after bindings change."""
     migration, sides = open_sheet(sheet)
     Federation(migration, sides, progress_to(False)).on()
+    keep_plan(migration, sides)
     Ledger(sides.target).note("federation")
 
 
 @command(federate, "off")
 def federate_off(sheet: Sheet = SHEET) -> None:
-    """Remove all federation links and verify that. The original messages stay in the source's queues."""
+    """Remove all federation links, once they have delivered their backlog to the target."""
     migration, sides = open_sheet(sheet)
     Federation(migration, sides, progress_to(False)).off()
     Ledger(sides.target).strike("federation")

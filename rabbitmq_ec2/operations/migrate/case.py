@@ -6,10 +6,12 @@ from typing import Any
 
 from rabbitmq_ec2.cluster import listings
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
+from rabbitmq_ec2.operations.migrate.planning import current_plan
 from rabbitmq_ec2.operations.migrate.sides import Sides
+from rabbitmq_ec2.operations.migrate.ties import Tie, find_ties
 from rabbitmq_ec2.operations.migrate.topology import Difference, compare
 from rabbitmq_ec2.operations.migrate.view import Connection, Place, View, look, published_by
-from rabbitmq_ec2.operations.migrate.waves import Wave, feeds, waves
+from rabbitmq_ec2.operations.migrate.waves import Wave
 from rabbitmq_ec2.settings.findings import Finding as Finding
 from rabbitmq_ec2.settings.findings import Severity as Severity
 
@@ -36,6 +38,7 @@ class Case:
     """Operator policies of the target."""
     difference: Difference
     plan: Sequence[Wave]
+    ties: Sequence[Tie] = ()
 
     def policy_of(self, queue: Mapping[str, Any]) -> dict[str, Any]:
         """The source's policy for a queue, as the equivalent queue arguments."""
@@ -55,6 +58,7 @@ def read_case(migration: Migration, sides: Sides) -> Case:
     """Reads both clusters; changes nothing."""
     source, target = sides.source.broker, sides.target.broker
     definitions = listings.definitions(source)[0]
+    bindings = listings.bindings(source)[0]  # an export lacks those of exclusive queues
     return Case(
         migration=migration,
         sides=sides,
@@ -69,5 +73,6 @@ def read_case(migration: Migration, sides: Sides) -> Case:
         publishers=[connection for connection, count in published_by(source) if count],
         limits=target.get("operator-policies", list),
         difference=compare(sides),
-        plan=waves(migration, feeds(definitions["bindings"])),
+        plan=current_plan(migration, sides, bindings),
+        ties=find_ties(migration, sides.source, bindings),
     )

@@ -32,13 +32,14 @@ from rabbitmq_ec2.operations.migrate.leftovers import leftovers
 from rabbitmq_ec2.operations.migrate.live import Screen
 from rabbitmq_ec2.operations.migrate.migration_file import Cluster, Migration, input_files, schema_text
 from rabbitmq_ec2.operations.migrate.plan_report import as_csv, as_page, as_table, check_before
+from rabbitmq_ec2.operations.migrate.planning import current_plan, keep_plan
 from rabbitmq_ec2.operations.migrate.progress import missing
 from rabbitmq_ec2.operations.migrate.reach import reachable
 from rabbitmq_ec2.operations.migrate.run import Move, patiently
 from rabbitmq_ec2.operations.migrate.sides import Sides, open_side
 from rabbitmq_ec2.operations.migrate.status import status as status_of
 from rabbitmq_ec2.operations.migrate.view import look
-from rabbitmq_ec2.operations.migrate.waves import Wave, feeds, waves
+from rabbitmq_ec2.operations.migrate.waves import Wave
 from rabbitmq_ec2.terminal import Text
 
 migrate_commands = typer.Typer(
@@ -162,7 +163,7 @@ def plan(
     for output in (csv, html):
         if output and output.exists() and any(map(output.samefile, input_files(sheet))):
             raise OperationError(f"{output} is an input of this plan", "Write to another file.", ExitCode.REFUSED)
-    found = _waves(migration, sides)
+    found = current_plan(migration, sides)
     console.print(as_table(found))
     for wave in found:
         console.print(f"Before wave {wave.number}: {check_before(found, wave)}", soft_wrap=True)
@@ -185,7 +186,8 @@ def run(
     federation = Federation(migration, sides, progress_to(False))
     if federation.troubles() or not federation.left():
         raise OperationError("not every federation link runs", "`migrate federate on` starts them.", ExitCode.REFUSED)
-    plan = _waves(migration, sides)
+    keep_plan(migration, sides)
+    plan = current_plan(migration, sides)
     source, target = look(sides.source), look(sides.target)
     remaining = [wave for wave in plan if missing(wave, "target", source, target, absent or ())]
     console.print(f"{len(plan) - len(remaining)} of {len(plan)} waves are on the target")
@@ -212,7 +214,7 @@ def status(sheet: Sheet = SHEET, absent: Absent = None, as_json: Json = False) -
     """Show waves, federation links, shovels and queue backlogs. Read-only."""
     migration, sides = open_sheet(sheet)
     federation = Federation(migration, sides, progress_to(as_json))
-    found = status_of(sides, _waves(migration, sides), federation, absent or ())
+    found = status_of(sides, current_plan(migration, sides), federation, absent or ())
     show(asdict(found), as_json, found.lines())
 
 
@@ -224,7 +226,7 @@ def back(  # `battery` is the released name
 ) -> None:
     """Roll one wave back to the source, with its messages. Other waves are not affected."""
     migration, sides = open_sheet(sheet)
-    chosen = [wave for wave in _waves(migration, sides) if wave.number == battery]
+    chosen = [wave for wave in current_plan(migration, sides) if wave.number == battery]
     if not chosen:
         raise OperationError(f"there is no wave {battery}", "`migrate plan` has their numbers.", ExitCode.BAD_INPUT)
     _return(migration, sides, chosen, absent or [])
@@ -239,7 +241,7 @@ def abort(sheet: Sheet = SHEET, absent: Absent = None) -> None:
     """Roll back all waves, the last one first, then remove links and shovels. No message is deleted."""
     migration, sides = open_sheet(sheet)
     source, target = look(sides.source), look(sides.target)
-    moved = [wave for wave in _waves(migration, sides) if missing(wave, "source", source, target, absent or ())]
+    moved = [wave for wave in current_plan(migration, sides) if missing(wave, "source", source, target, absent or ())]
     _return(migration, sides, moved[::-1], absent or [])
     Federation(migration, sides, progress_to(False)).off()
     left = Emptying(migration, sides).return_all(progress_to(False))
@@ -259,7 +261,7 @@ def verify(sheet: Sheet = SHEET, absent: Absent = None, as_json: Json = False) -
     """Check for leftover services, messages, links, shovels, dead letters and users. Exit code 1: there are some."""
     migration, sides = open_sheet(sheet)
     federation = Federation(migration, sides, progress_to(as_json))
-    left = leftovers(migration, sides, _waves(migration, sides), federation, absent or ())
+    left = leftovers(migration, sides, current_plan(migration, sides), federation, absent or ())
     if not left:
         Ledger(sides.target).close()
     show(
@@ -283,10 +285,6 @@ def _write(file: Path, text: str) -> None:
     except OSError as error:
         remedy = "Check the path and its permissions."
         raise OperationError(f"{file} cannot be written: {error.strerror}", remedy, ExitCode.BAD_INPUT) from error
-
-
-def _waves(migration: Migration, sides: Sides) -> list[Wave]:
-    return waves(migration, feeds(sides.source.bindings(migration.vhosts())))
 
 
 def _return(migration: Migration, sides: Sides, chosen: Sequence[Wave], absent: list[str]) -> None:

@@ -19,10 +19,10 @@ HIGH_RISK = 4
 def check_before(plan: Sequence[Wave], battery: Wave) -> str:  # `battery` is the released name
     """What to check before a wave moves."""
     if battery is plan[0]:
-        return "Preflight says go, topology is the same on both sides, every federation link runs."
+        return "Preflight says go, and the topology is the same on both sides."
     queues = len(plan[battery.number - 2].queues())
     caught_up = " and its queues there do not grow" if queues else ""
-    return f"Wave {battery.number - 1} is on the target only{caught_up}; every link runs; no dead letters came."
+    return f"Wave {battery.number - 1} is on the target only{caught_up}; no dead letters came."
 
 
 def rows(plan: Sequence[Wave]) -> list[list[str]]:

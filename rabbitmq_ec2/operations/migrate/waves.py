@@ -1,7 +1,7 @@
 """Groups services into waves: consumers first, then services that do both, then producers; lowest risk first.
 
 A service moves after the consumers of what it publishes, because the target sends nothing back to consumers on the
-source. Services that form a cycle, or share a queue, move together.
+source. Services that form a cycle, share a queue or are tied (ties.py) move together.
 """
 
 from collections import defaultdict
@@ -29,10 +29,11 @@ class Wave:
         return sorted({(service.vhost, queue) for service in self.services.values() for queue in service.consumes})
 
 
-def waves(migration: Migration, feeds: Iterable[tuple[Place, Place]]) -> list[Wave]:
+def waves(migration: Migration, feeds: Iterable[tuple[Place, Place]], tied: Iterable[Sequence[str]] = ()) -> list[Wave]:
     """Assign every service to a wave. `feeds` pairs each exchange with the queues that it reaches.
 
-    Waves that the migration file numbers come first, so it is enough to number the first few.
+    Waves that the migration file numbers come first, so it is enough to number the first few. Among the other
+    services, each group in `tied` gets one wave.
     """
     named: dict[int, dict[str, Service]] = {}
     for name, service in migration.services.items():
@@ -42,7 +43,7 @@ def waves(migration: Migration, feeds: Iterable[tuple[Place, Place]]) -> list[Wa
     current: dict[str, Service] = {}
     feeds = set(feeds)
     size = migration.battery_size  # the released name
-    for group in _groups(migration, rest, feeds):
+    for group in _groups([*migration.queues().values(), *tied], rest, feeds):
         roles = {service.role for service in current.values()}
         if current and (len(current) + len(group) > size or roles != {rest[name].role for name in group}):
             found.append(current)
@@ -71,10 +72,12 @@ def _published(services: Mapping[str, Service]) -> set[Place]:
     return {(service.vhost, exchange) for service in services.values() for exchange in service.publishes}
 
 
-def _groups(migration: Migration, services: Mapping[str, Service], feeds: set[tuple[Place, Place]]) -> list[list[str]]:
+def _groups(
+    together: Iterable[Sequence[str]], services: Mapping[str, Service], feeds: set[tuple[Place, Place]]
+) -> list[list[str]]:
     """Services that must move together, ordered: each after those that consume what it publishes."""
     after = _consumers(services, feeds)
-    for sharing in migration.queues().values():
+    for sharing in together:
         for name in sharing:
             if name in after:
                 after[name] |= {other for other in sharing if other in services and other != name}
