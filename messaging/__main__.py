@@ -17,7 +17,8 @@ WRONG_USE, NO_ANSWER, INTERRUPTED = 2, 3, 130
 """Exit codes, beside those of the commands."""
 
 EPILOG = """\
-park, release, replay, purge and move-tables change nothing without --yes. They are safe to interrupt and rerun.
+park, release, discard, replay, purge and move-tables change nothing without --yes.
+They are safe to interrupt and rerun.
 
 exit codes:
   0  success
@@ -102,6 +103,7 @@ def parser() -> argparse.ArgumentParser:
     parked = command(commands.parked, "list parked (unroutable) events with their reasons")
     dead = command(commands.dead, "list dead-lettered messages by reason")
     park = command(commands.park, "park pending events; later events with the same key are held back")
+    discard = command(commands.discard, "permanently delete a parked event that can never be published")
     release = command(commands.release, "return parked events to the outbox, in order")
     replay = command(commands.replay, "republish dead-lettered messages to their source queues")
     purge = command(commands.purge, "permanently delete dead-lettered messages")
@@ -115,12 +117,14 @@ def parser() -> argparse.ArgumentParser:
     status.add_argument("queue", nargs="*", help="queues to check, including dead-letter queues")
     dead.add_argument("--messages", action="store_true", help="show each message's headers and first bytes")
     park.add_argument("--reason", default="by hand", help="reason to store with the events")
-    for each in (status, waiting, parked, park, release):
+    discard.add_argument("--save", metavar="FILE", help="first write it to this new JSON file, with the body in Base64")
+    discard.add_argument("--all", action="store_true", help="if several parked events have this ID, delete them all")
+    for each in (status, waiting, parked, park, release, discard):
         each.add_argument("--table", help="DynamoDB outbox table")
         each.add_argument("--shards", type=int, help="fail unless the outbox has this number of shards")
         each.add_argument("--endpoint", help="DynamoDB endpoint URL, for an emulator")
         each.add_argument("--database", help="PostgreSQL URL: postgresql://USER@HOST/DATABASE")
-    for each in (waiting, parked, park, release):
+    for each in (waiting, parked, park, release, discard):
         each.add_argument("--key", help="filter by event key")
         each.add_argument("--id", help="filter by event ID")
     for each in (status, dead, replay, purge):
@@ -133,7 +137,7 @@ def parser() -> argparse.ArgumentParser:
         each.add_argument("--reason", default="", help="filter by text in the reason")
         each.add_argument("--id", default="", help="filter by message ID")
         each.add_argument("--limit", type=int, help="maximum number of messages, oldest first")
-    for each in (park, release, replay, purge, move):
+    for each in (park, release, discard, replay, purge, move):
         mode = each.add_mutually_exclusive_group()
         mode.add_argument("--yes", action="store_true", help="apply the change")
         mode.add_argument("--dry-run", action="store_true", help="preview the change")

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -14,7 +15,7 @@ import boto3
 import pika
 from pika.exceptions import AMQPError
 
-from messaging import schema
+from messaging import discarding, schema
 from messaging.database import Database, client_config
 from messaging.dead_letter import DeadLetter, described
 from messaging.endpoints import connection_parameters, split_urls, urls_problem
@@ -84,6 +85,29 @@ def park(given: Any) -> int:
                 Parking(outbox).park(item, given.reason)
             rows.append(_event(item))
     return _report(given, rows, "parked")
+
+
+def discard(given: Any) -> int:
+    """Delete a parked event that can never be published."""
+    if not given.id:
+        raise UsageError("discard requires --id: `parked` lists the IDs")
+
+    outbox = _outbox(given)
+    try:
+        items = discarding.select(outbox, given.id, given.key, allow_several=given.all)
+        if given.yes and given.save is not None:
+            discarding.save(items, given.save)
+    except (ValueError, OSError) as error:
+        raise UsageError(f"nothing was discarded: {error}") from None
+
+    if given.yes:
+        outbox.remove(items)
+    _report(given, [_event(item) for item in items], "discarded")
+
+    for key in sorted({item["key"] for item in items if given.yes and "key" in item}):
+        command = printable(f"release --key={shlex.quote(key)} --yes")
+        print(f"later events with its key stay parked until you run `{command}`", file=sys.stderr)
+    return DONE
 
 
 def release(given: Any) -> int:
