@@ -150,7 +150,7 @@ class Draft:
                 if self._is_ours and one.name in RESERVED_RESOURCES:
                     self.notes["Left out: the cluster creates these"].append(f"{kind} {one.name}")
                     continue
-                if one.auto_delete or not one.durable or one.name.startswith(("amq.", "federation: ")):
+                if one.auto_delete or not one.durable or one.name.startswith(("amq.", "federation: ", PREFIX)):
                     self.notes["Left out: temporary, or created by the broker"].append(name)
                     continue
                 if why := obstacle(drafted):
@@ -159,7 +159,8 @@ class Draft:
                 if kind == "queue":
                     drafted.pop("type", None)
                     arguments = {"x-queue-type": _TYPES[kind_of(one.model_dump())], **one.arguments}
-                    drafted["arguments"] = arguments if self._is_ours else quorum_arguments({"arguments": arguments})
+                    converted = quorum_arguments({"arguments": arguments}, with_plugin=True)
+                    drafted["arguments"] = arguments if self._is_ours else converted
                     if changed := [key for key in arguments if drafted["arguments"].get(key) != arguments[key]]:
                         self.notes[TO_QUORUM].append(f"{name}: {', '.join(sorted(changed))}")
                 elif one.type not in _EXCHANGE_TYPES:

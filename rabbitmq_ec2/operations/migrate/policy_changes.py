@@ -103,7 +103,7 @@ def cluster_policies(vhost: str, by_name: Mapping[str, limits.Policy]) -> list[P
 def _resources(source: Definitions) -> Iterator[tuple[str, Mapping[str, Any], str]]:
     for noun in ("queue", "exchange"):
         for item in source[f"{noun}s"]:
-            if not item["name"].startswith((limits.DELAYED, "federation: ")):
+            if not item["name"].startswith((limits.DELAYED, "federation: ", PREFIX)):
                 yield noun, item, kind_of(item) if noun == "queue" else EXCHANGE
 
 

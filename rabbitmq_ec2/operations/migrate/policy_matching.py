@@ -7,6 +7,8 @@ from typing import Any
 
 import regex  # type: ignore[import-untyped]
 
+from rabbitmq_ec2.operations.migrate.sides import PREFIX
+
 Definitions = Mapping[str, Any]
 """A definitions export, as `/api/definitions` returns it."""
 
@@ -90,10 +92,10 @@ def merged(regular: Mapping[str, Any], operator: Mapping[str, Any]) -> dict[str,
 
 
 def operator_policies_of(definitions: Definitions) -> list[Policy]:
-    """An export lists them among its parameters, in some releases with lists of pairs in place of objects."""
+    """All but a migration's own. An export has them as parameters, in some releases with pairs in place of objects."""
     found: list[Policy] = []
     for one in definitions["parameters"]:
-        if one["component"] == "operator_policy":
+        if one["component"] == "operator_policy" and not one["name"].startswith(PREFIX):
             policy = {"vhost": one["vhost"], "name": one["name"], "apply-to": "all", "priority": 0} | dict(one["value"])
             found.append(policy | {"definition": dict(policy["definition"])})
     return found

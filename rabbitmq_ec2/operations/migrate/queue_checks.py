@@ -5,14 +5,26 @@ from typing import Any
 
 from rabbitmq_ec2.cluster.limits import QUORUM_QUEUES
 from rabbitmq_ec2.operations.migrate.case import Case, Finding
+from rabbitmq_ec2.operations.migrate.topology import RECREATE
 from rabbitmq_ec2.operations.migrate.view import Place
 from rabbitmq_ec2.operations.status.queue_warnings import loop_rate
+
+HIGHEST_PRIORITY = 31
+"""Of a quorum queue."""
 
 
 def refused_by_quorum_queues(case: Case) -> Iterator[Finding]:
     """Classic queue features that the quorum queue on the target lacks."""
+    for queue in case.difference.stripped:
+        text = f"{queue} has another x-max-priority or x-overflow on the target, so its declaration or order can fail"
+        yield Finding("unknown", case.owners((queue.vhost, queue.name)), text, RECREATE)
+
     for place, _, settings in _queues(case):
-        if count := settings.get("x-max-priority"):
+        count = settings.get("x-max-priority", 0)
+        if case.difference.with_plugin and count > HIGHEST_PRIORITY:
+            text = f"queue {place[1]} has {count} priorities; on the target, those from 16 on share 16 levels"
+            yield Finding("note", case.owners(place), text, "Where the order matters, use priorities below 16.")
+        elif count and not case.difference.with_plugin:
             text = f"queue {place[1]} has {count} priorities; a quorum queue has 0 to 31 (two levels before 4.3)"
             remedy = (
                 "Set a priority on every message: the default is 4, not 0. Let `migrate topology` create the queue."

@@ -30,9 +30,9 @@ from rabbitmq_ec2.operations.migrate.sides import PREFIX, Sides
 from rabbitmq_ec2.settings.rules.teams import RESERVED_POLICIES, RESERVED_RESOURCES
 
 OF_CLASSIC_QUEUES = frozenset(
-    {"x-queue-mode", "x-queue-version", "x-queue-master-locator", "x-ha-policy", "x-ha-nodes", "x-max-priority"}
+    {"x-queue-mode", "x-queue-version", "x-queue-master-locator", "x-ha-policy", "x-ha-nodes"}
 )
-"""Queue arguments that a quorum queue refuses, or has no use for. What `x-max-priority` did: see preflight."""
+"""Queue arguments that a quorum queue refuses, or has no use for."""
 
 AT_ONCE = 8
 """Changes on their way. A queue with three members takes tens of milliseconds, on a busy cluster a second."""
@@ -46,6 +46,9 @@ MANUALLY = "Declare it on the target with an AMQP client, or remove it from the 
 
 DEFAULT_USERS = frozenset({"guest"})
 
+RECREATE = "While it is empty and no service has moved, delete it on the target and run `topology --yes` again."
+
+_TEMPORARY = ("federation: ", PREFIX)
 _OUR_EXCHANGES = (limits.FILTER, limits.DISCARD)
 _OUR_CAPS = frozenset(limits.operator_policies(Queues(0, 0, 0, 0)))
 
@@ -64,7 +67,7 @@ class Item:
     obstacle: str | None = field(default=None, compare=False)
     """Why it cannot be copied exactly."""
     needs: Sequence[tuple[str, str, str]] = field(default=(), compare=False)
-    """Virtual host, kind and name of a binding's two ends."""
+    """Virtual host, kind and name of a binding's two ends, or of a limit's user."""
 
     def __str__(self) -> str:
         place = f" in {self.vhost}" if self.vhost and self.kind != "virtual host" else ""
@@ -85,21 +88,25 @@ class Difference:
     """What the target lacks and `apply` cannot make: the virtual host, and the object with the reason."""
     retyped: Sequence[Item] = ()
     """Bindings that route the same on the target, but have or may get other AMQP types there."""
+    stripped: Sequence[Item] = ()
+    """Queues that are on the target without the source's `x-max-priority` or `reject-publish-dlx`, which it accepts."""
+    with_plugin: bool = False
+    """Whether it accepts those."""
 
 
 def compare(sides: Sides) -> Difference:
     """What the target lacks, and what it has otherwise."""
     (source, unlisted), (target, _) = (listings.definitions(side.broker) for side in (sides.source, sides.target))
-    there = {item: item for item in items(target)}
+    with_plugin = accepts_classic_arguments(sides.target.broker)
+    there = {item: item for item in items(target, with_plugin=with_plugin)}
     # Each cluster keeps the administrator by whom this is done.
-    mine = {("user", "", side.broker.get("whoami", dict)["name"]) for side in (sides.source, sides.target)}
+    mine = {("", "user", side.broker.get("whoami", dict)["name"]) for side in (sides.source, sides.target)}
     translation = Translation(source)
     added = _agent_policies(source, target)
     own = [policy for policy in source["policies"] if policy["name"] in RESERVED_POLICIES] if is_ours(source) else []
     policies = [*_with_dead_lettering(translation.policies, [*own, *added, *target["policies"]]), *own]
-    wanted = [
-        item for item in items({**source, "policies": policies}) if (item.kind, item.vhost, item.name) not in mine
-    ]
+    copies = items({**source, "policies": policies}, with_plugin=with_plugin)
+    wanted = [item for item in copies if mine.isdisjoint([(item.vhost, item.kind, item.name), *item.needs])]
     notes = [f"{note}: {name}" for note, names in sorted(translation.notes.items()) for name in names]
     notes += [
         f"Left out: operator policy {policy['name']} in {policy['vhost']}"
@@ -109,6 +116,9 @@ def compare(sides: Sides) -> Difference:
             and (policy["name"] in _OUR_CAPS or policy["name"].startswith((*limits.OF_PLUGIN, limits.DELIVERY_LIMIT)))
         )
     ]
+    same = [item for item in wanted if item.kind == "queue" and item in there and there[item].content == item.content]
+    stripped = [item for item in same if there[item].body != item.body]
+    notes += [f"{item} has another x-max-priority or x-overflow on the target. {RECREATE}" for item in stripped]
     typed = [item for item in wanted if item.kind == "binding" and item.body["arguments"]]
     other_types = retyped(sides.source.broker, sides.target.broker) if there.keys() & typed else set()
     inexact = {item for item in typed if (item.vhost, item.name) in other_types}
@@ -128,6 +138,18 @@ def compare(sides: Sides) -> Difference:
         differing=[(item, there[item]) for item in wanted if item in there and there[item].content != item.content],
         changes=_changes(source, target, [*policies, *added]),
         notes=[*notes, CLUSTER_DEFAULTS] if is_ours(target) else notes,
+        stripped=stripped,
+        with_plugin=with_plugin,
+    )
+
+
+def accepts_classic_arguments(target: Broker) -> bool:
+    """Whether every node's plugin lets a quorum queue have `x-max-priority` and `reject-publish-dlx`."""
+    nodes = target.plugin_status()
+    # The plugin has reported `near_delivery_limit` for as long as it has accepted priorities.
+    return bool(nodes) and all(
+        "near_delivery_limit" in node and node["parts"].get("compatibility") == node["parts"].get("safeguards") == "on"
+        for node in nodes
     )
 
 
@@ -195,7 +217,7 @@ def apply(broker: Broker, missing: Sequence[Item]) -> dict[Item, str]:
     return refused
 
 
-def items(definitions: Definitions) -> Iterator[Item]:
+def items(definitions: Definitions, *, with_plugin: bool = False) -> Iterator[Item]:
     """A cluster's topology as the target is to have it, in an order in which it can be made. Policies are as given."""
     for vhost in definitions["vhosts"]:
         name = vhost["name"]
@@ -208,17 +230,21 @@ def items(definitions: Definitions) -> Iterator[Item]:
                 yield Item("limit", parameter["vhost"], limit, "PUT", path, {"value": value}, value)
     yield from _users(definitions)
     for exchange in definitions["exchanges"]:
-        if not exchange["name"].startswith(("amq.", "federation: ")):
+        if not exchange["name"].startswith(("amq.", *_TEMPORARY)):
             body = {key: exchange[key] for key in ("type", "durable", "auto_delete", "arguments")}
             body["internal"] = exchange.get("internal", False)  # 4.3 leaves out what is false
             path = f"exchanges/{quoted(exchange['vhost'])}/{quoted(exchange['name'])}"
             yield Item("exchange", exchange["vhost"], exchange["name"], "PUT", path, body, body, obstacle(exchange))
     for queue in definitions["queues"]:
         if is_copied(queue):
-            body = {"durable": True, "auto_delete": False, "arguments": quorum_arguments(queue)}
+            body = {
+                "durable": True,
+                "auto_delete": False,
+                "arguments": quorum_arguments(queue, with_plugin=with_plugin),
+            }
             path = f"queues/{quoted(queue['vhost'])}/{quoted(queue['name'])}"
             why = obstacle({"name": queue["name"], **body})
-            yield Item("queue", queue["vhost"], queue["name"], "PUT", path, body, body["arguments"], why)
+            yield Item("queue", queue["vhost"], queue["name"], "PUT", path, body, quorum_arguments(queue), why)
     yield from _bindings(definitions)
     for policy in definitions["policies"]:
         if not policy["name"].startswith(PREFIX):
@@ -227,14 +253,19 @@ def items(definitions: Definitions) -> Iterator[Item]:
             yield Item("policy", policy["vhost"], policy["name"], "PUT", path, body, body, obstacle(policy))
 
 
-def quorum_arguments(queue: Mapping[str, Any]) -> dict[str, Any]:
-    """A queue's arguments as a quorum queue; a stream stays one."""
+def quorum_arguments(queue: Mapping[str, Any], *, with_plugin: bool = False) -> dict[str, Any]:
+    """A queue's arguments as a quorum queue; a stream stays one.
+
+    Stock RabbitMQ refuses `x-max-priority`, and takes `reject-publish-dlx` for `drop-head`.
+    """
     arguments = dict(queue["arguments"])
     if kind_of(queue) == STREAM:
         return arguments | {"x-queue-type": "stream"}
     kept = {key: value for key, value in arguments.items() if key not in OF_CLASSIC_QUEUES}
-    if kept.get("x-overflow") == "reject-publish-dlx":
-        kept["x-overflow"] = "reject-publish"
+    if not with_plugin:
+        kept.pop("x-max-priority", None)
+        if kept.get("x-overflow") == "reject-publish-dlx":
+            kept["x-overflow"] = "reject-publish"
     return {**kept, "x-queue-type": "quorum"}
 
 
@@ -254,6 +285,9 @@ def _users(definitions: Definitions) -> Iterator[Item]:
                 # The target does not declare these users, and could revoke them for that tag.
                 body["tags"] = ",".join(tag for tag in body["tags"] if not tag.startswith(MANAGED))
             yield Item("user", "", user["name"], "PUT", f"users/{quoted(user['name'])}", body, body["password_hash"])
+    for user in definitions["users"]:
+        if user["name"] in kept:
+            yield from _user_limits(user)
     for right in definitions["permissions"]:
         if right["user"] in kept:
             body = {key: right[key] for key in ("configure", "write", "read")}
@@ -267,13 +301,20 @@ def _users(definitions: Definitions) -> Iterator[Item]:
             yield Item("permission", right["vhost"], name, "PUT", path, body, body)
 
 
+def _user_limits(user: Mapping[str, Any]) -> Iterator[Item]:
+    name = user["name"]
+    for limit, value in dict(user.get("limits") or {}).items():
+        path = f"user-limits/{quoted(name)}/{quoted(limit)}"
+        yield Item("limit", "", f"{limit} of {name}", "PUT", path, {"value": value}, value, needs=[("", "user", name)])
+
+
 def _bindings(definitions: Definitions) -> Iterator[Item]:
     left_out = {(queue["vhost"], "queue", queue["name"]) for queue in definitions["queues"] if not is_copied(queue)}
     for binding in definitions["bindings"]:
         vhost, source, target = binding["vhost"], binding["source"], binding["destination"]
         if (vhost, binding["destination_type"], target) in left_out:
             continue
-        if source and not target.startswith("federation: ") and not source.startswith("federation: "):
+        if source and not target.startswith("federation: ") and not source.startswith(_TEMPORARY):
             kind = binding["destination_type"][0]
             path = f"bindings/{quoted(vhost)}/e/{quoted(source)}/{kind}/{quoted(target)}"
             body = {"routing_key": binding["routing_key"], "arguments": binding["arguments"]}
