@@ -8,8 +8,7 @@ from typing import Any
 from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.cluster.limits import DELAYED, DISCARD, shields
 from rabbitmq_ec2.operations.migrate.case import Case, Finding, Severity
-from rabbitmq_ec2.operations.migrate.emptying import WAITING_ROOM
-from rabbitmq_ec2.operations.migrate.federation import PLUGIN as FEDERATION
+from rabbitmq_ec2.operations.migrate.link_queues import PLUGIN_TYPE
 from rabbitmq_ec2.operations.migrate.progress import strangers
 from rabbitmq_ec2.operations.migrate.queue_checks import (
     changed_policies,
@@ -18,17 +17,22 @@ from rabbitmq_ec2.operations.migrate.queue_checks import (
     refused_by_quorum_queues,
 )
 from rabbitmq_ec2.operations.migrate.shovels import PLUGIN as SHOVEL
+from rabbitmq_ec2.operations.migrate.tie_checks import direct_replies, unmovable_queues
+from rabbitmq_ec2.operations.migrate.ties import SERVER_NAMED, ends_with_client
 from rabbitmq_ec2.operations.migrate.topology import MANUALLY, RETYPED
 from rabbitmq_ec2.operations.migrate.view import Place
 from rabbitmq_ec2.operations.migrate.waves import downstream, feeds, too_early
 
 SOURCE, TARGET = "the source's operator", "the target's operator"
 
-OLDEST = (3, 12)
+OLDEST = (3, 10)
 """Of a source. Nothing older was tried, and its definitions differ."""
 
 ROOM = 0.5
-"""Share of a queue's cap on the target that may be full on arrival: copies come in until its consumers do."""
+"""Share of a queue's cap on the target that a backlog may take, and still leave room for publishers there."""
+
+WAITING_ROOM = frozenset({"x-message-ttl", "x-dead-letter-exchange"})
+"""Arguments of a delay queue, if no service consumes it."""
 
 Check = Callable[[Case], Iterator[Finding]]
 
@@ -37,8 +41,8 @@ def versions(case: Case) -> Iterator[Finding]:
     """Both are of a series that this was made for."""
     old, new = (_version(overview) for overview in (case.source_overview, case.target_overview))
     if old < OLDEST:
-        text = f"the source runs {case.source_overview['rabbitmq_version']}, and migration needs 3.12 or later"
-        yield Finding("no-go", SOURCE, text, "Upgrade it to 3.12 or later first.")
+        text = f"the source runs {case.source_overview['rabbitmq_version']}, and migration needs 3.10 or later"
+        yield Finding("no-go", SOURCE, text, "Upgrade it to 3.10 or later first.")
     if new < old:
         text = f"the target runs an older series ({case.target_overview['rabbitmq_version']}) than the source"
         yield Finding("no-go", TARGET, text, "Upgrade the target; features that services rely on may be missing there.")
@@ -46,49 +50,32 @@ def versions(case: Case) -> Iterator[Finding]:
 
 def plugins(case: Case) -> Iterator[Finding]:
     """The target has what it pulls messages with."""
-    if lacking := sorted({FEDERATION, SHOVEL} - case.sides.target.plugins()):
-        remedy = "`migrate plugins on` enables them, or says how. Nothing restarts."
-        yield Finding("no-go", TARGET, f"not every node has {' and '.join(lacking)}", remedy)
+    if SHOVEL not in case.sides.target.plugins():
+        remedy = "`migrate plugins on` enables it, or says how. Nothing restarts."
+        yield Finding("no-go", TARGET, f"not every node has {SHOVEL}", remedy)
 
 
 def exchange_types(case: Case) -> Iterator[Finding]:
     """The target has every type of exchange in use."""
     known = {item["name"] for item in case.target_overview["exchange_types"]}
+    known.add(PLUGIN_TYPE)  # of links' own exchanges, which are not copied
     for kind in sorted({item["type"] for item in case.definitions["exchanges"]} - known):
         names = [item["name"] for item in case.definitions["exchanges"] if item["type"] == kind]
         text = f"the target has no exchange type {kind}, which {named(names)} need"
         yield Finding("no-go", TARGET, text, "Enable the plugin that provides it.")
 
 
-def fed_without_exchange(case: Case) -> Iterator[Finding]:
-    """Every queue in use is behind an exchange: only those can be federated."""
-    bound = {(item["vhost"], item["destination"]) for item in case.definitions["bindings"] if item["source"]}
-    for place, services in case.migration.queues().items():
-        if place not in bound and place in case.source.messages:
-            text = f"queue {place[1]} in {place[0]} ({', '.join(services)}) has no binding: it cannot be federated"
-            remedy = (
-                "Bind it to an exchange, and have its producers publish there. Else its consumers wait on the "
-                "target for as long as a producer is on the source; a shovel brings what is left."
-            )
-            yield Finding("no-go", case.owners(place), text, remedy)
-    for vhost in case.migration.vhosts():
-        if case.source.incoming.get((vhost, "")):
-            text = f"a client publishes to the default exchange in {vhost}: such messages are not federated"
-            remedy = "Identify the publisher. Its messages arrive late, with the shovels."
-            yield Finding("unknown", SOURCE, text, remedy)
-
-
 def short_lived_queues(case: Case) -> Iterator[Finding]:
-    """Queues that are gone with their client are made again by it, and what is in them stays behind."""
+    """Transient queues are not copied. `unmovable_queues` has those that end with their client."""
     ours = set(case.migration.vhosts())
     names = [
         item["name"]
         for item in case.queues
-        if item["vhost"] in ours and not item["name"].startswith("federation: ") and _is_short_lived(item)
+        if item["vhost"] in ours and not item.get("durable") and not ends_with_client(item)
     ]
     if names:
-        text = f"{len(names)} queues are exclusive, transient, auto-delete or server-named: {named(names)}"
-        remedy = "Their clients declare them again on the target. Messages in them are not moved: tell their owners."
+        text = f"{len(names)} queues are transient, and are not copied: {named(names)}"
+        remedy = "Their clients must declare them on the target, or their messages stay on the source."
         yield Finding("note", "their owners", text, remedy)
 
 
@@ -134,6 +121,8 @@ def waiting_rooms(case: Case) -> Iterator[Finding]:
     for queue in case.queues:
         arguments = {**case.policy_of(queue), **(queue.get("arguments") or {})}
         if queue["vhost"] not in case.migration.vhosts() or not arguments.keys() >= WAITING_ROOM:
+            continue
+        if (queue["vhost"], queue["name"]) in case.migration.queues():
             continue
         seconds = arguments["x-message-ttl"] / 1000
         count = queue.get("messages", 0)
@@ -187,19 +176,19 @@ def dead_letter_loops(case: Case) -> Iterator[Finding]:
 
 
 def idempotent_consumers(case: Case) -> Iterator[Finding]:
-    """Every consumer can take a message twice. Many come twice."""
+    """A shovel that is interrupted repeats the messages that it had not confirmed."""
     doubtful: dict[str, list[str]] = {}
     for name, service in case.migration.services.items():
         if service.consumes and not service.idempotent:
             doubtful.setdefault(service.owner, []).append(name)
     for owner, names in sorted(doubtful.items()):
-        text = f"not known to be idempotent, and will get messages that they have processed before: {', '.join(names)}"
-        remedy = "Add an inbox (docs/messaging.md) while they are still on the source. Then set `idempotent: true`."
-        yield Finding("no-go", owner, text, remedy)
+        text = f"not known to be idempotent, and may get a message twice after a fault: {', '.join(names)}"
+        remedy = "Add an inbox (docs/messaging.md), and set `idempotent: true`. Until then they get no federation."
+        yield Finding("note", owner, text, remedy)
 
 
 def roles(case: Case) -> Iterator[Finding]:
-    """No service does more than its sheet says: it would move at the wrong time, and its queue would get no copies."""
+    """No service does more than its sheet says: it would move at the wrong time, and its queue would not be watched."""
     short_lived = {(item["vhost"], item["name"]) for item in case.queues if _is_short_lived(item)}
     for name, service in case.migration.services.items():
         for (vhost, queue), consumers in case.source.consumers.items():
@@ -219,6 +208,8 @@ def services(case: Case) -> Iterator[Finding]:
     for name, service in case.migration.services.items():
         for queue in service.consumes:
             place = (service.vhost, queue)
+            if queue.startswith(SERVER_NAMED):
+                continue  # it has another name after each restart
             if place not in case.source.messages:
                 yield Finding(
                     "no-go", service.owner, f"{name} consumes {queue}, which the source lacks", "Correct the sheet."
@@ -262,10 +253,10 @@ def room(case: Case) -> Iterator[Finding]:
     caps = [limit["max-length"] for limit in limits if "max-length" in limit]
     for place in case.migration.queues():
         waiting = case.source.messages.get(place, 0)
-        if caps and waiting > ROOM * min(caps):
+        if caps and place not in case.source.streams and waiting > ROOM * min(caps):
             text = f"{waiting} messages wait in {place[1]}; a queue of the target holds {min(caps)}"
             remedy = "Let its consumers catch up before they move, or raise `queues.max_length` of the target."
-            yield Finding("no-go", case.owners(place), text, remedy)
+            yield Finding("unknown", case.owners(place), text, remedy)
 
 
 CHECKS: Sequence[Check] = (
@@ -276,7 +267,8 @@ CHECKS: Sequence[Check] = (
     services,
     roles,
     idempotent_consumers,
-    fed_without_exchange,
+    unmovable_queues,
+    direct_replies,
     short_lived_queues,
     refused_by_quorum_queues,
     overridden_limits,
@@ -297,9 +289,4 @@ def _version(overview: Mapping[str, Any]) -> tuple[int, int]:
 
 
 def _is_short_lived(queue: Mapping[str, Any]) -> bool:
-    return bool(
-        queue.get("exclusive")
-        or queue.get("auto_delete")
-        or not queue.get("durable")
-        or queue["name"].startswith("amq.gen")
-    )
+    return ends_with_client(queue) or not queue.get("durable")

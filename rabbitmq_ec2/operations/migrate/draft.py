@@ -10,7 +10,8 @@ import yaml
 
 from rabbitmq_ec2.cluster.broker import quoted
 from rabbitmq_ec2.operations.migrate.migration_file import stem
-from rabbitmq_ec2.operations.migrate.sides import Side
+from rabbitmq_ec2.operations.migrate.sides import PREFIX, Side
+from rabbitmq_ec2.operations.migrate.ties import client_queues
 from rabbitmq_ec2.operations.migrate.view import Place, look, published_by
 
 SAMPLE_SECONDS = 5.0
@@ -28,6 +29,8 @@ class Seen:
     connection: str
     consumes: set[str] = field(default_factory=set)
     publishes: set[str] = field(default_factory=set)
+    own_queues: set[str] = field(default_factory=set)
+    """Those of `consumes` that end with their client, and may have another name on the target."""
     published: list[int] = field(default_factory=list)
     """Messages that its channels had published by each sample."""
 
@@ -35,6 +38,12 @@ class Seen:
     def is_publisher(self) -> bool:
         """Whether it has published at all."""
         return any(self.published)
+
+    @property
+    def listed(self) -> set[str]:
+        """The queues for the sheet. Its own are among them only if its entry would be empty otherwise."""
+        lasting = self.consumes - self.own_queues
+        return lasting if lasting or self.is_publisher else self.consumes
 
 
 class Draft:
@@ -59,9 +68,13 @@ class Draft:
     def sample(self) -> None:
         """Look once."""
         view = look(self._source)
+        temporary = client_queues(self._source)
         for place, consumers in view.consumers.items():
             for consumer in consumers:
-                self._service(consumer.vhost, consumer.user, consumer.name).consumes.add(place[1])
+                seen = self._service(consumer.vhost, consumer.user, consumer.name)
+                seen.consumes.add(place[1])
+                if place in temporary:
+                    seen.own_queues.add(place[1])
         totals: Counter[int] = Counter()
         for connection, count in published_by(self._source.broker):
             if not connection.is_ours:
@@ -89,9 +102,9 @@ class Draft:
                 f"    vhost: {_text(seen.vhost)}",
                 *self._told_by(name, seen),
             ]
-            if seen.consumes:
+            if seen.listed:
                 lines += [
-                    f"    consumes: {_list(seen.consumes)}",
+                    f"    consumes: {_list(seen.listed)}",
                     "    idempotent: false  # TODO true once duplicates are harmless",
                 ]
             if seen.is_publisher or not seen.consumes:
@@ -128,9 +141,9 @@ class Draft:
         for seen in self.services.values():
             if seen.is_publisher and not seen.publishes:
                 seen.publishes = {
-                    name
+                    name or "amq.default"
                     for (vhost, name), counts in self._exchanges.items()
-                    if vhost == seen.vhost and name and _may_hold(counts, seen.published)
+                    if vhost == seen.vhost and not name.startswith(PREFIX) and _may_hold(counts, seen.published)
                 }
 
     def _doubt(self, seen: Seen) -> str:

@@ -1,26 +1,24 @@
 """Copies of what is published on the source reach the target: exchange federation, pulled by the target.
 
-The originals stay in the source's queues, so nothing depends on a link: it only saves the consumers that have moved
-from waiting. A link confirms to the source what the target has confirmed.
-
-The source needs no plugin. A link keeps an internal exchange there, of a type that only the federation plugin brings;
-where that is missing, brokers from 4.0 on refuse the link's fallback as well (`ensure_internal_exchange`,
-rabbit_federation_exchange_link.erl). So these exchanges are made beforehand, as fanouts, and the link's user may not
-replace them.
+The originals stay in the source's queues, and come with the shovels. But a link has the only copy of a message whose
+queue or binding is only on the target, so its backlog is delivered and never deleted.
 """
 
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from rabbitmq_ec2.cluster.broker import quoted
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.migrate.harmful_copies import harmful_copies
+from rabbitmq_ec2.operations.migrate.link_queues import PLUGIN_TYPE as PLUGIN_TYPE
+from rabbitmq_ec2.operations.migrate.link_queues import LinkQueues
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
 from rabbitmq_ec2.operations.migrate.sides import PREFIX, Side, Sides, remove
 from rabbitmq_ec2.operations.migrate.view import Place
 
-PLUGIN, PLUGIN_TYPE = "rabbitmq_federation", "x-federation-upstream"
+PLUGIN = "rabbitmq_federation"
 
 PREFETCH = 1000
 """Messages of one exchange on their way at once."""
@@ -35,7 +33,34 @@ PRIORITY = 100_000
 """Only the policy with the highest priority applies to an exchange. What the one below it said is taken over."""
 
 LIMIT_SECONDS = 60.0
-"""For all links to run, or to be gone."""
+"""For all links to run, to deliver their backlog, or to be gone."""
+
+RESTART_SECONDS = 60.0
+"""For a change of an upstream, which stops its links one after the other."""
+
+ENDING_ROUNDS = 3
+"""A link that restarts while it is being ended binds again, and may get a new backlog."""
+
+UPSTREAM = {
+    "ack-mode": "on-confirm",
+    "prefetch-count": PREFETCH,
+    "reconnect-delay": RECONNECT_SECONDS,
+    "max-hops": 1,
+    "expires": EXPIRES_MS,
+    "trust-user-id": True,
+    "resource-cleanup-mode": "never",  # by default, a link that stops cleanly deletes its queue with the backlog
+}
+
+_SEE_LOG = (
+    "The target's log names the cause (addresses are tried from its nodes). Nothing is lost meanwhile; "
+    "run the same command again."
+)
+_DELIVER_BACKLOG = (
+    "These may be the only copies, so they are kept. If their number does not fall, look for a full queue on the "
+    "target and make room in it, or see the target's log. If you know that the source's queues got the originals, you "
+    "can instead delete the policy 'migration EXCHANGE' on the target, and then the link's queue on the source. "
+    "Then run the same command again."
+)
 
 Say = Callable[[str], None]
 
@@ -46,39 +71,50 @@ class Federation:
     def __init__(self, migration: Migration, sides: Sides, say: Say) -> None:
         self._migration, self._say = migration, say
         self._source, self._target = sides.source, sides.target
+        self._sides = sides
+        self._queues = LinkQueues(sides)
 
     def on(self) -> list[Place]:
-        """Federate every exchange that feeds a queue of the sheet. Returns them once all links run."""
+        """Federate the exchanges that feed the sheet's queues, and return them once all links run.
+
+        Names those whose copies would do harm, and ends their links if they have any.
+        """
         demand_plugin(self._target, PLUGIN)
-        exchanges = self.wanted()
-        for vhost in sorted({vhost for vhost, _ in exchanges}):
-            self._connect(vhost, [name for place, name in exchanges if place == vhost])
+        federated = self._federated()
+        candidates = {*self.wanted(), *federated}
+        harmful = harmful_copies(self._migration, self._sides, candidates)
+        for (vhost, name), reason in harmful.items():
+            self._say(f"left out: exchange {name} in {vhost}: {reason}")
+        self._end(self._ours() & harmful.keys())
+
+        exchanges = sorted(candidates - harmful.keys())
+        # An interrupted `off` leaves links without bindings.
+        unbound = {link[0] for link in federated.intersection(exchanges) if not self._queues.bindings(link)}
+        self._connect(exchanges, restart=unbound)
         self._wait(lambda: self._down(exchanges), "federation links do not run")
+
         self._say(f"{len(exchanges)} exchanges are federated; every link runs")
+        if harmful:
+            self._say(f"{len(harmful)} are left out; `migrate run` moves their messages by shovel")
         return exchanges
 
     def off(self) -> None:
-        """End all links and remove what they needed, on both sides. Raises OperationError while anything is left."""
-        policies = self._target.ours("policies")
-        federated = [(item["vhost"], item["name"].removeprefix(PREFIX)) for item in policies]
-        for item in policies:
-            remove(self._target.broker, f"policies/{quoted(item['vhost'])}/{quoted(item['name'])}")
-        # Links end with their policy, and take their queues on the source with them. An upstream removed first would
-        # leave them running.
-        self._wait(lambda: self._links(), "federation links still run")
+        """Let all links deliver their backlog, and remove them. Raises OperationError while anything is left."""
+        self._end(self._ours())
+        # Links end with their policy. An upstream removed first would leave them running.
+        self._wait(self._links, "federation links still run")
+
         for item in self._upstreams():
-            remove(
-                self._target.broker, f"parameters/federation-upstream/{quoted(item['vhost'])}/{quoted(item['name'])}"
-            )
+            path = f"parameters/federation-upstream/{quoted(item['vhost'])}/{quoted(item['name'])}"
+            remove(self._target.broker, path)
         for name in self._source.users():
             if name.startswith("federation "):
                 self._source.dismiss(name)
-        for vhost, name, kind in self._abandoned(federated):
-            remove(self._source.broker, f"{kind}/{quoted(vhost)}/{quoted(name)}")
+
         if left := self.left():
             raise OperationError(f"federation left something: {', '.join(left)}", "Run `federate off` again.")
-        for vhost, name, _ in self._internal():
-            self._say(f"kept {name} in {vhost} on the source, because it may belong to another link")
+        for (vhost, _), names in self._queues.existing().items():
+            self._say(f"kept {', '.join(names)} in {vhost} on the source, because it may belong to another link")
         self._say("no link is left; federation is removed from both clusters")
 
     def left(self) -> list[str]:
@@ -88,55 +124,96 @@ class Federation:
             *(f"upstream {item['name']}" for item in self._upstreams()),
             *self._links(),
             *(f"user {PREFIX}{name}" for name in self._source.users() if name.startswith("federation ")),
-            *(n for _, n, _ in self._abandoned()),
+            *(name for names in self._abandoned().values() for name in names),
         ]
 
     def wanted(self) -> list[Place]:
-        """The exchanges that feed the sheet's queues directly. What comes through other exchanges passes them, too."""
+        """The applications' exchanges that feed the sheet's queues directly."""
         queues = self._migration.queues()
         found = {
             (item["vhost"], item["source"])
             for item in self._source.bindings(self._migration.vhosts())
             if item["destination_type"] == "queue" and item["source"] and (item["vhost"], item["destination"]) in queues
         }
-        return sorted(found)
+        return sorted(place for place in found if not place[1].startswith(PREFIX))
 
     def troubles(self) -> list[str]:
         """Links that do not run, with the reason where the target tells."""
-        exchanges = self.wanted() if self._upstreams() else []
-        return self._down(exchanges)
+        federated = self._federated()
+        return self._down(sorted(federated)) if federated else []
 
-    def _connect(self, vhost: str, exchanges: list[str]) -> None:
-        """One upstream and user for a virtual host, and one policy for each exchange."""
-        broker, name = self._target.broker, f"federation {vhost}"
-        cluster = str(broker.get("cluster-name", dict)["name"])
-        has_type = PLUGIN_TYPE in self._source.broker.exchange_types()
-        if not has_type:
-            for exchange in exchanges:
-                for suffix in "AB":
-                    body = {"type": "fanout", "durable": True, "internal": True, "auto_delete": False, "arguments": {}}
-                    path = f"exchanges/{quoted(vhost)}/{quoted(f'{_queue(exchange, cluster)} {suffix}')}"
-                    self._source.broker.change("PUT", path, body)
-        ours = "|".join(re.escape(_queue(exchange, cluster)) for exchange in exchanges)
-        rights = {
-            "configure": f"^({ours})( [AB])?$" if has_type else f"^({ours})$",
-            "write": f"^({ours})( [AB])?$",
-            "read": f"^({ours}|{'|'.join(map(re.escape, exchanges))})( [AB])?$",
-        }
-        path = f"parameters/federation-upstream/{quoted(vhost)}/{quoted(PREFIX + name)}"
-        if broker.has(path) and name in self._source.users():
-            self._source.permit(name, vhost, **rights)
-        else:
-            user = self._source.admit(name, vhost, **rights)
-            upstream = {
-                "uri": self._source.uri(user, vhost),
-                "ack-mode": "on-confirm",
-                "prefetch-count": PREFETCH,
-                "reconnect-delay": RECONNECT_SECONDS,
-                "max-hops": 1,
-                "expires": EXPIRES_MS,
-            }
-            broker.change("PUT", path, {"value": upstream})
+    def warnings(self) -> list[str]:
+        """Links that `on` would not make now, each with the reason and the remedy."""
+        federated = self._federated()
+        harmful = harmful_copies(self._migration, self._sides, federated) if federated else {}
+        return [
+            f"exchange {name} in {vhost} is federated, but {reason}. `migrate federate on` ends that link"
+            for (vhost, name), reason in harmful.items()
+        ]
+
+    def _end(self, links: set[Place]) -> None:
+        for _ in range(ENDING_ROUNDS):
+            if not links:
+                return
+            self._deliver(links)
+            self._stop(links)
+            self._queues.delete(links)
+            links = set(self._queues.backlog(links))
+
+    def _deliver(self, links: set[Place]) -> None:
+        """Wait until the target has confirmed all that these links hold."""
+
+        def undelivered() -> list[str]:
+            for link in links:
+                self._queues.unbind(link)
+            backlog = sorted(self._queues.backlog(links).items())
+            return [f"{count} in queue '{self._queues.name(name)}' in {vhost}" for (vhost, name), count in backlog]
+
+        if undelivered():
+            demand_plugin(self._target, PLUGIN)
+            self._say("waiting for the links to deliver their backlog")
+            self._connect(self._queues.backlog(links))
+            self._wait(undelivered, "messages still wait for the target", _DELIVER_BACKLOG)
+
+    def _stop(self, links: set[Place]) -> None:
+        """The permissions go first, so that no link can delete its queue, whatever its upstream says."""
+        federated = self._federated()
+        users = self._source.users()
+        for vhost in sorted({vhost for vhost, _ in links}):
+            if f"federation {vhost}" in users and self._source.broker.has(f"vhosts/{quoted(vhost)}"):
+                rights = self._queues.rights(_names(federated, vhost))
+                rights["configure"] = self._queues.rights(_names(federated - links, vhost))["configure"]
+                self._source.permit(f"federation {vhost}", vhost, **rights)
+
+        for vhost, name in sorted(links & federated):
+            remove(self._target.broker, f"policies/{quoted(vhost)}/{quoted(PREFIX + name)}")
+
+    def _connect(self, links: Collection[Place], restart: Collection[str] = ()) -> None:
+        """Start these links beside those that exist, and restart all in the virtual hosts of `restart`."""
+        for link in links:
+            self._queues.prepare(link)
+
+        federated = self._federated().union(links)
+        for vhost in sorted({vhost for vhost, _ in links}):
+            self._set_upstream(vhost, _names(federated, vhost), restart=vhost in restart)
+            self._set_policies(vhost, _names(links, vhost))
+
+    def _set_upstream(self, vhost: str, exchanges: list[str], *, restart: bool) -> None:
+        name = f"federation {vhost}"
+        rights = self._queues.rights(exchanges)
+        values = [item["value"] for item in self._upstreams() if item["vhost"] == vhost]
+        keeps_queues = any(value.get("resource-cleanup-mode") == "never" for value in values)
+
+        if restart or not keeps_queues or name not in self._source.users():
+            # A change stops the old links, which can delete their queues only with the configure permission.
+            user = self._source.admit(name, vhost, write=rights["write"], read=rights["read"])
+            path = f"parameters/federation-upstream/{quoted(vhost)}/{quoted(PREFIX + name)}"
+            body = {"value": {"uri": self._source.uri(user, vhost), **UPSTREAM}}
+            self._target.broker.change("PUT", path, body, timeout=RESTART_SECONDS)
+        self._source.permit(name, vhost, **rights)
+
+    def _set_policies(self, vhost: str, exchanges: list[str]) -> None:
+        broker = self._target.broker
         policies = {(item["vhost"], item["name"]): item for item in broker.get("policies", list)}
         applied = {item["name"]: item.get("policy") for item in broker.get(f"exchanges/{quoted(vhost)}", list)}
         for exchange in exchanges:
@@ -148,22 +225,17 @@ class Federation:
                 "pattern": f"^{re.escape(exchange)}$",
                 "apply-to": "exchanges",
                 "priority": PRIORITY,
-                "definition": {**below, "federation-upstream": PREFIX + name},
+                "definition": {**below, "federation-upstream": f"{PREFIX}federation {vhost}"},
             }
             broker.change("PUT", f"policies/{quoted(vhost)}/{quoted(policy)}", body)
 
     def _down(self, exchanges: list[Place]) -> list[str]:
         """Seen from the source: a link that runs consumes there. The target's own word is only the reason."""
-        cluster = str(self._target.broker.get("cluster-name", dict)["name"])
-        consumed = self._consumed()
-        down = [(vhost, name) for vhost, name in exchanges if (vhost, _queue(name, cluster)) not in consumed]
+        down = sorted(set(exchanges) - self._queues.consumed(exchanges))
         if not down:
             return []
         reasons = {(item["vhost"], item.get("exchange")): item for item in self._status()}
         return [f"{name} in {vhost}{_reason(reasons.get((vhost, name), {}))}" for vhost, name in down]
-
-    def _consumed(self) -> set[Place]:
-        return {(item["queue"]["vhost"], item["queue"]["name"]) for item in self._source.broker.get("consumers", list)}
 
     def _status(self) -> list[dict[str, Any]]:
         """What the target says of its links; nothing where it lacks the plugin for that."""
@@ -181,38 +253,32 @@ class Federation:
     def _upstreams(self) -> list[dict[str, Any]]:
         return self._target.ours("parameters", "federation-upstream")
 
-    def _abandoned(self, federated: Sequence[Place] = ()) -> list[tuple[str, str, str]]:
-        """Those of `_internal` that are of the sheet's exchanges or of `federated`, and that no link consumes.
+    def _federated(self) -> set[Place]:
+        return {(item["vhost"], item["name"].removeprefix(PREFIX)) for item in self._target.ours("policies")}
 
-        An operator's own link to the target has a queue of the same form, which may hold the only copy of messages.
+    def _ours(self) -> set[Place]:
+        return self._federated().union(self._abandoned())
+
+    def _abandoned(self) -> dict[Place, list[str]]:
+        """What links of the sheet's exchanges have on the source, and do not consume.
+
+        An operator's own link to the target has a queue of the same form. So one with messages counts only where
+        the migration has an upstream.
         """
-        if not (found := self._internal()):
-            return []
-        cluster = str(self._target.broker.get("cluster-name", dict)["name"])
-        idle = {(vhost, _queue(name, cluster)) for vhost, name in (*self.wanted(), *federated)} - self._consumed()
-        ours = {(vhost, queue + end) for vhost, queue in idle for end in ("", " A", " B")}
-        return [item for item in found if item[:2] in ours]
+        if not (found := self._queues.existing()):
+            return {}
 
-    def _internal(self) -> list[tuple[str, str, str]]:
-        """What links keep on the source: virtual host, name, kind."""
-        cluster = str(self._target.broker.get("cluster-name", dict)["name"])
-        return [
-            (item["vhost"], item["name"], kind)
-            for kind in ("queues", "exchanges")
-            for item in self._source.broker.get(f"{kind}?columns=vhost,name&disable_stats=true", list)
-            if re.fullmatch(f"federation: .* -> {re.escape(cluster)}( [AB])?", item["name"])
-        ]
+        idle = (found.keys() & self.wanted()) - self._queues.consumed(found)
+        vhosts = {item["vhost"] for item in self._upstreams()}
+        backlog = self._queues.backlog(idle)
+        return {link: found[link] for link in sorted(idle) if link[0] in vhosts or link not in backlog}
 
-    def _wait(self, missing: Callable[[], list[str]], what: str) -> None:
+    def _wait(self, missing: Callable[[], list[str]], what: str, remedy: str = _SEE_LOG) -> None:
         deadline = time.monotonic() + LIMIT_SECONDS
         while left := missing():
             if time.monotonic() > deadline:
-                raise OperationError(
-                    f"{what} after {LIMIT_SECONDS:.0f} s: {'; '.join(left[:5])}",
-                    "The target's log names the cause (addresses are tried from its nodes). Nothing is lost meanwhile; "
-                    "run the same command again.",
-                    ExitCode.NOT_READY,
-                )
+                text = f"{what} after {LIMIT_SECONDS:.0f} s: {'; '.join(left[:5])}"
+                raise OperationError(text, remedy, ExitCode.NOT_READY)
             time.sleep(1)
 
 
@@ -226,9 +292,8 @@ def demand_plugin(side: Side, plugin: str) -> None:
         )
 
 
-def _queue(exchange: str, cluster: str) -> str:
-    """What a link calls its queue on the source, if the virtual hosts have the same name (`upstream_queue_name`)."""
-    return f"federation: {exchange} -> {cluster}"
+def _names(places: Collection[Place], vhost: str) -> list[str]:
+    return sorted(name for place, name in places if place == vhost)
 
 
 def _reason(status: Mapping[str, Any]) -> str:

@@ -70,15 +70,43 @@ class World:
             nodes=[{"name": "n", "running": True, "enabled_plugins": sorted(PLUGINS)}],
         )
 
-    def findings(self) -> list[Finding]:
+    def sheet(self) -> tuple[Migration, Sides]:
         services = {name: Service(owner=f"team {name}", **about) for name, about in self.services.items()}
         migration = Migration(source=Cluster(environment="a"), target=Cluster(environment="b"), services=services)
-        case = read_case(migration, Sides(self.source.side("source"), self.target.side("target")))
+        return migration, Sides(self.source.side("source"), self.target.side("target"))
+
+    def findings(self) -> list[Finding]:
+        case = read_case(*self.sheet())
         return [finding for check in CHECKS for finding in check(case)]
 
 
 def test_nothing_is_found_where_nothing_is_wrong() -> None:
     assert World().findings() == []
+
+
+def test_shovels_need_no_federation_binding_or_recent_source() -> None:
+    world = World()
+    world.target.lists["nodes"][0]["enabled_plugins"] = ["rabbitmq_shovel"]
+    world.source.lists["overview"]["rabbitmq_version"] = "3.10.8"
+    world.definitions["bindings"] = []
+    assert world.findings() == []
+
+
+def test_a_work_queue_with_a_ttl_is_no_delay_queue() -> None:
+    world = World()
+    world.source.lists["queues"][0]["arguments"] = {"x-message-ttl": 10**10, "x-dead-letter-exchange": "late"}
+    assert world.findings() == []
+
+
+def test_a_queue_that_was_copied_without_its_priorities_does_not_stop_the_migration() -> None:
+    world = World()
+    world.target.lists["definitions"]["queues"] = [{**world.queue, "arguments": {"x-queue-type": "quorum"}}]
+    parts = {"compatibility": "on", "safeguards": "on"}
+    world.target.lists["plugin-status"] = [{"parts": parts, "near_delivery_limit": []}]
+    _priorities(world)
+    [finding] = world.findings()
+    assert finding.severity == "unknown"
+    assert "another x-max-priority" in finding.what
 
 
 def _old_source(world: World) -> None:
@@ -97,12 +125,8 @@ def _not_idempotent(world: World) -> None:
     world.services["billing"]["idempotent"] = False
 
 
-def _fed_directly(world: World) -> None:
-    world.definitions["bindings"] = []
-
-
-def _server_named(world: World) -> None:
-    world.source.lists["queues"].append(queue("amq.gen-x", durable=True))
+def _transient(world: World) -> None:
+    world.source.lists["queues"].append(queue("cache", durable=False))
 
 
 def _priorities(world: World) -> None:
@@ -178,19 +202,18 @@ def _shut_out(world: World) -> None:
 @pytest.mark.parametrize(
     ("change", "severity", "who", "what"),
     [
-        (_old_source, "no-go", "the source's operator", "needs 3.12 or later"),
-        (_no_plugins, "no-go", "the target's operator", "not every node has rabbitmq_federation and rabbitmq_shovel"),
+        (_old_source, "no-go", "the source's operator", "needs 3.10 or later"),
+        (_no_plugins, "no-go", "the target's operator", "not every node has rabbitmq_shovel"),
         (_unknown_type, "no-go", "the target's operator", "no exchange type x-random"),
-        (_not_idempotent, "no-go", "team billing", "not known to be idempotent"),
-        (_fed_directly, "no-go", "team billing", "cannot be federated"),
-        (_server_named, "note", "their owners", "1 queues are exclusive"),
+        (_not_idempotent, "note", "team billing", "not known to be idempotent"),
+        (_transient, "note", "their owners", "1 queues are transient"),
         (_priorities, "unknown", "team billing", "has 10 priorities"),
         (_drops, "unknown", "team billing", "drops its oldest messages above 10"),
         (_operator_policy, "unknown", "team billing", "changes for queue billing in /: message-ttl 5 -> unset"),
         (_other_queue, "no-go", "the target's operator", "queue billing in / is on the target already, and differs"),
         (_delayed, "note", "the source's operator", "(counted on one node), the last until 2027-01-15"),
         (_loop, "note", "team billing", "can come back to it"),
-        (_full, "no-go", "team billing", "600 messages wait in billing; a queue of the target holds 1000"),
+        (_full, "unknown", "team billing", "600 messages wait in billing; a queue of the target holds 1000"),
         (_alarm, "no-go", "the target's operator", "n has an alarm (mem_alarm)"),
         (
             _stranger,

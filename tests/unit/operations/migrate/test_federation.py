@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from rabbitmq_ec2.operations.errors import OperationError
-from rabbitmq_ec2.operations.migrate import federation
+from rabbitmq_ec2.operations.migrate import federation, link_queues
 from rabbitmq_ec2.operations.migrate.federation import PLUGIN, PLUGIN_TYPE, Federation
 from rabbitmq_ec2.operations.migrate.migration_file import Cluster, Migration, Service
 from rabbitmq_ec2.operations.migrate.sides import Sides, remove
@@ -37,7 +37,7 @@ class Pair:
         )
 
     def body(self, api: FakeApi, path: str) -> Any:
-        [body] = [body for method, called, body in api.calls if method == "PUT" and called == path]
+        [*_, body] = [body for method, called, body in api.calls if method == "PUT" and called == path]
         return body
 
 
@@ -60,6 +60,20 @@ def test_with_the_plugin_the_link_makes_its_own() -> None:
     pair.federation.on()
     assert not [path for _, path, _ in pair.source.calls if path.startswith("exchanges/")]
     assert "[AB]" in pair.body(pair.source, "permissions///migration federation /")["configure"]
+
+
+def test_before_3_13_the_link_makes_its_own_fanout() -> None:
+    pair = Pair("topic")
+    pair.source.lists["overview"]["rabbitmq_version"] = "3.12.13"
+    pair.federation.on()
+    assert "[AB]" in pair.body(pair.source, "permissions///migration federation /")["configure"]
+
+
+def test_off_keeps_the_backlog_of_an_operators_idle_link() -> None:
+    pair = Pair()
+    pair.source.lists |= {"consumers": [], "queues": [{"vhost": "/", "name": QUEUE, "messages": 3}]}
+    pair.federation.off()
+    assert not pair.source.calls + pair.target.calls
 
 
 def test_an_exchange_keeps_what_its_own_policy_said() -> None:
@@ -91,7 +105,7 @@ def test_off_deletes_no_queue_of_another_link(is_consumed: bool, monkeypatch: py
     pair = Pair()
     others = [("/", "federation: gossip -> new"), ("other", QUEUE), ("/", "federation: orders -> third")]
     queues = pair.source.lists["queues"] = [{"vhost": vhost, "name": name} for vhost, name in [("/", QUEUE), *others]]
-    monkeypatch.setattr(federation, "remove", lambda *call: (remove(*call), queues.pop(0)))
+    monkeypatch.setattr(link_queues, "remove", lambda *call: (remove(*call), queues.pop(0)))
     said: list[str] = []
     monkeypatch.setattr(pair.federation, "_say", said.append)
     pair.source.lists["consumers"] = [consumer(QUEUE)] if is_consumed else []

@@ -1,0 +1,168 @@
+"""What `topology` and federation do between two real brokers."""
+
+import pytest
+from pika.exceptions import NackError
+
+from rabbitmq_ec2.operations.errors import OperationError
+from rabbitmq_ec2.operations.migrate import federation, topology
+from rabbitmq_ec2.operations.migrate.link_queues import LinkQueues
+from tests.lab.apart.brokers import broker_image, plain_brokers, quoted
+from tests.lab.apart.migrating import HASH, Migrating, declare, publish, target_broker, until
+from tests.releases import check_out
+
+pytestmark = [
+    pytest.mark.lab,
+    # RabbitMQ's own client logs this when a link stops during a delivery, which is then requeued.
+    pytest.mark.expects_crash(
+        process="amqp_gen_consumer",
+        reason="unexpected_delivery_and_no_default_consumer|reached_max_restart_intensity",
+        loops=True,
+    ),
+]
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory):
+    with (
+        plain_brokers(broker_image(), tmp_path_factory.mktemp("old"), 1, plugins=(HASH,), cluster=76) as source,
+        target_broker(tmp_path_factory.mktemp("new"), cluster=77) as target,
+    ):
+        yield source, target
+
+
+@pytest.fixture(scope="module")
+def release_0_8(tmp_path_factory):
+    return check_out("111420d1", tmp_path_factory.mktemp("release") / "0.8")
+
+
+def test_only_harmless_copies_reach_the_target(pair, tmp_path):
+    queues = ["plain", "pay", "bounded", "billing", "shard", "first", "second", "capped", "ruled"]
+    with Migrating(*pair, tmp_path, worker={"consumes": queues}) as shop, shop.channel(shop.source) as channel:
+        declare(channel, "plain", "plain", message_ttl=600_000)
+        declare(channel, "pay", "twins", message_ttl=600_000, dead_letter_exchange="plain")
+        declare(channel, "bounded", "storm", max_length=20, overflow="reject-publish")
+        declare(channel, "billing", "storm")
+        declare(channel, "shard", "hash", "x-consistent-hash", "1")
+        for name in ("first", "second", "capped", "ruled"):
+            declare(channel, name, name)
+        channel.exchange_bind("second", "first", "#")
+        shop.copy_topology()
+        for side, kind, name in ((shop.target, "operator-policies", "capped"), (shop.source, "policies", "ruled")):
+            policy = {"pattern": name, "apply-to": "queues", "priority": 5, "definition": {"max-length": 50}}
+            side.api("PUT", f"{kind}/{shop.vhost}/{name}", policy)
+
+        assert [name for _, name in shop.federation.on()] == ["first", "plain"]
+        left_out = [line.split()[3] for line in shop.said if line.startswith("left out")]
+        assert left_out == ["capped", "hash", "ruled", "second", "storm", "twins"]
+
+        for exchange in ("plain", "twins", "storm", "hash", "first", "capped", "ruled"):
+            publish(channel, exchange, range(10), user_id="guest")
+        shop.federation.off()
+
+        for queue in queues:
+            assert shop.take(shop.source, queue) == list(range(10)), queue
+            assert shop.take(shop.target, queue) == list(range(10 * (queue in ("plain", "first", "second")))), queue
+
+
+@pytest.mark.parametrize("begun_by", [pytest.param("this release", marks=pytest.mark.drill), "0.8"])
+def test_off_keeps_a_backlog_until_the_target_takes_it(pair, tmp_path, monkeypatch, release_0_8, begun_by):
+    with Migrating(*pair, tmp_path, worker={"consumes": ["jobs"]}) as shop:
+        with shop.channel(shop.source) as channel:
+            declare(channel, "jobs", "events")
+        shop.copy_topology()
+        if begun_by == "0.8":
+            shop.call("federate", "on", checkout=release_0_8)
+        else:
+            shop.federation.on()
+
+        full = {"pattern": "jobs", "apply-to": "queues", "priority": 5, "definition": {"max-length": 2}}
+        shop.target.api("PUT", f"policies/{shop.vhost}/full", full)
+        with shop.channel(shop.target) as channel, pytest.raises(NackError):
+            publish(channel, "events", [0] * 10_000)
+        with shop.channel(shop.source) as channel:
+            channel.queue_delete("jobs")  # as if it had expired: the link gets the only copies
+            for number in range(50):
+                publish(channel, "events", [number])
+                channel.connection.sleep(0.02)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(federation, "LIMIT_SECONDS", 5)
+            with pytest.raises(OperationError, match="in queue 'federation: events -> new'"):
+                shop.federation.off()
+
+        shop.target.api("DELETE", f"policies/{shop.vhost}/full")
+        received = shop.take(shop.target, "jobs")
+        shop.federation.off()
+        assert {*received, *shop.take(shop.target, "jobs")} == set(range(50))
+        assert shop.federation.left() == []
+
+
+@pytest.mark.drill
+def test_on_ends_a_harmful_link_of_0_8_and_resumes_after_an_interrupted_off(pair, tmp_path, release_0_8):
+    with Migrating(*pair, tmp_path, worker={"consumes": ["shard", "plain"]}) as shop:
+        with shop.channel(shop.source) as channel:
+            declare(channel, "shard", "hash", "x-consistent-hash", "1")
+            declare(channel, "plain", "plain")
+        shop.copy_topology()
+        shop.call("federate", "on", checkout=release_0_8)
+        assert [line.split()[1] for line in shop.federation.warnings()] == ["hash"]
+
+        link = (shop.vhost, "plain")
+        assert shop.federation.on() == [link]
+        queues = LinkQueues(shop.sides)
+        queues.unbind(link)
+        shop.federation.on()
+        until(lambda: queues.bindings(link))
+
+        with shop.channel(shop.source) as channel:
+            publish(channel, "hash", range(50))
+            publish(channel, "plain", range(50))
+        shop.federation.off()
+        assert shop.take(shop.source, "shard") == shop.take(shop.target, "plain") == list(range(50))
+
+
+@pytest.mark.drill
+def test_an_operator_can_give_up_a_backlog_of_copies(pair, tmp_path, monkeypatch, release_0_8):
+    with Migrating(*pair, tmp_path, worker={"consumes": ["jobs"]}) as shop:
+        with shop.channel(shop.source) as channel:
+            declare(channel, "jobs", "events", max_length=20, overflow="reject-publish")
+        shop.copy_topology()
+        shop.call("federate", "on", checkout=release_0_8)
+        for _ in range(5):
+            with shop.channel(shop.source) as channel:
+                publish(channel, "events", range(20))
+            assert shop.take(shop.source, "jobs") == list(range(20))
+
+        with monkeypatch.context() as patch:
+            patch.setattr(federation, "LIMIT_SECONDS", 0)
+            with pytest.raises(OperationError, match="delete the policy 'migration EXCHANGE'"):
+                shop.federation.on()
+
+        shop.target.api("DELETE", f"policies/{shop.vhost}/{quoted('migration events')}")
+        shop.source.api("DELETE", f"queues/{shop.vhost}/{quoted('federation: events -> new')}")
+        assert shop.federation.on() == []
+        assert LinkQueues(shop.sides).existing() == {}
+
+
+def test_an_application_finds_its_arguments_and_limits_on_the_target(pair, tmp_path):
+    def declare_both(channel):
+        declare(channel, "ranked", "ranked", max_priority=3)
+        declare(channel, "bounded", "bounded", max_length=3, overflow="reject-publish-dlx")
+
+    with Migrating(*pair, tmp_path, worker={"consumes": ["ranked", "bounded"]}) as shop:
+        shop.source.api("PUT", "user-limits/worker/max-connections", {"value": 7})
+        with shop.channel(shop.source) as channel:
+            declare_both(channel)
+        shop.copy_topology()
+
+        with shop.channel(shop.target, "worker") as channel:
+            declare_both(channel)
+            publish(channel, "ranked", [1, 2])
+            publish(channel, "ranked", [0], priority=3)
+            with pytest.raises(NackError):
+                publish(channel, "bounded", range(1000))
+
+        assert shop.take(shop.target, "ranked") == shop.take(shop.target, "bounded")[:3] == [0, 1, 2]
+        assert shop.target.api("GET", "users/worker")["limits"] == {"max-connections": 7}
+        again = topology.compare(shop.sides)
+        assert [*again.missing, *again.differing, *again.stripped] == []
