@@ -115,6 +115,8 @@ def parser() -> argparse.ArgumentParser:
     part.add_argument("--exchange", action="append", default=[], help="move only events for this exchange; repeatable")
     part.add_argument("--empty", action="store_true", help="take nothing: the old tables are another service's")
     status.add_argument("queue", nargs="*", help="queues to check, including dead-letter queues")
+    replay.add_argument("--force", action="store_true", help="do not wait for consumers, even if messages can expire")
+    purge.add_argument("--expect", default="", metavar="DIGEST", help="delete only if the dry run printed this digest")
     dead.add_argument("--messages", action="store_true", help="show each message's headers and first bytes")
     park.add_argument("--reason", default="by hand", help="reason to store with the events")
     discard.add_argument("--save", metavar="FILE", help="first write it to this new JSON file, with the body in Base64")
@@ -136,7 +138,7 @@ def parser() -> argparse.ArgumentParser:
         each.add_argument("--from", dest="origin", default="", help="filter by source queue")
         each.add_argument("--reason", default="", help="filter by text in the reason")
         each.add_argument("--id", default="", help="filter by message ID")
-        each.add_argument("--limit", type=int, help="maximum number of messages, oldest first")
+        each.add_argument("--limit", type=int, help="maximum number of messages, from the front of the queue")
     for each in (park, release, discard, replay, purge, move):
         mode = each.add_mutually_exclusive_group()
         mode.add_argument("--yes", action="store_true", help="apply the change")

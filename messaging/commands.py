@@ -25,7 +25,7 @@ from messaging.outbox import Outbox
 from messaging.parking import Parking, events
 from messaging.secret import BrokerSecret
 from messaging.store import Store
-from messaging.sweep import DRY_RUN_LOOKS_AT, Act, Outcome, Sweep
+from messaging.sweep import DRY_RUN_LOOKS_AT, Act, Outcome, SelectionError, Sweep
 from messaging.terminal import duration, printable, table
 
 DONE, ATTENTION = 0, 1
@@ -141,14 +141,19 @@ def dead(given: Any) -> int:
 
 def replay(given: Any) -> int:
     """Put dead letters back. Each leaves the dead letters only after its own queue has confirmed it."""
-    return _act(given, Act.REPLAY, "replayed")
+    return _act(given, Act.REPLAY, "replayed", force=given.force)
 
 
 def purge(given: Any) -> int:
     """Delete dead letters, at most as many as somebody has seen and named."""
     if given.yes and not given.limit:
         raise UsageError("purge --yes needs --limit: the number of messages to delete. Use --dry-run to count them")
-    return _act(given, Act.DELETE, "deleted")
+    try:
+        return _act(given, Act.DELETE, "deleted", expect=given.expect)
+    except SelectionError as error:
+        remedy = "Repeat the dry run, narrowed with --id, --from or --reason, and use the options that it prints."
+        print(f"error: nothing was deleted: {error}\n  remedy: {remedy}", file=sys.stderr)
+        return ATTENTION
 
 
 def move_tables(given: Any) -> int:
@@ -179,19 +184,24 @@ def move_tables(given: Any) -> int:
     return DONE
 
 
-def _act(given: Any, act: Act, done: str) -> int:
-    outcome = _sweep(given, act if given.yes else Act.LOOK)
+def _act(given: Any, act: Act, done: str, **options: Any) -> int:
+    outcome = _sweep(given, act, dry_run=not given.yes, **options)
     count = outcome.counts.total()
     if given.json:
-        print(json.dumps(_summary(outcome) | {"done": given.yes}, indent=2))
+        selection = {"selection": outcome.selection} if act is Act.DELETE else {}
+        print(json.dumps(_summary(outcome) | {"done": given.yes} | selection, indent=2))
     else:
         print(f"{count} {done if given.yes else f'would be {done}'}")
         _print_groups(outcome)
         for why, number in outcome.left.most_common():
-            print(f"{number} not replayed: {printable(why)}")
+            print(f"{number} {'not' if given.yes else 'would not be'} replayed: {printable(why)}")
+
+    for note in outcome.notes:
+        print(f"note: {printable(note)}", file=sys.stderr)
     if not given.yes:
-        _say_dry_run(f"--yes --limit {count} deletes them permanently" if act is Act.DELETE and count else "")
-    return ATTENTION if outcome.left else DONE
+        how = f"--yes --limit {count} --expect {outcome.selection} deletes them permanently"
+        _say_dry_run(how if act is Act.DELETE and count else "")
+    return ATTENTION if outcome.left and given.yes else DONE
 
 
 def _say_dry_run(how: str = "") -> None:
@@ -325,8 +335,11 @@ def _queue_status(given: Any, queue: str) -> Iterator[Item]:
     if not messages or consumers:
         yield _row(f"queue {queue}", messages, None, "")
         return
+    if messages > DRY_RUN_LOOKS_AT:  # to keep their order, a look may have to fetch them all
+        yield _row(f"queue {queue}", messages, None, "no consumers")
+        return
     # Only a queue without consumers is looked into: nobody is kept waiting for what this takes for a moment.
-    outcome = Sweep(parameters, queue, Act.LOOK, limit=1).run()
+    outcome = Sweep(parameters, queue, Act.LOOK, limit=1, may_be_live=True).run()
     letter = next(iter(outcome.done), None)
     since = letter.since.timestamp() if letter and letter.since else None
     yield _row(f"queue {queue}", messages, since, letter.reason if letter and letter.reason else "no consumers")
@@ -336,15 +349,18 @@ def _row(place: str, count: int | str, since: float | None, trouble: str) -> Ite
     return {"place": place, "count": count, "since": None if since is None else _stamp(since), "trouble": trouble}
 
 
-def _sweep(given: Any, act: Act) -> Outcome:
+def _sweep(given: Any, act: Act, *, dry_run: bool = True, **options: Any) -> Outcome:
     def wanted(letter: DeadLetter) -> bool:
         return (
             given.origin in ("", letter.queue) and given.id in ("", letter.message_id) and given.reason in letter.reason
         )
 
+    if given.limit is not None and given.limit < 1:
+        raise UsageError(f"--limit is {given.limit}, but must be at least 1")
+
     parameters, _, _ = _found(given, given.queue)
-    look_at = DRY_RUN_LOOKS_AT if act is Act.LOOK else None
-    return Sweep(parameters, given.queue, act, wanted=wanted, limit=given.limit, look_at=look_at).run()
+    options |= {"dry_run": dry_run, "look_at": DRY_RUN_LOOKS_AT if dry_run else None}
+    return Sweep(parameters, given.queue, act, wanted=wanted, limit=given.limit, **options).run()
 
 
 def _found(given: Any, queue: str) -> tuple[pika.URLParameters, int, int]:

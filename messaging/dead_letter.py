@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
+from messaging import delayed_retries
 from messaging.properties import text
 from messaging.terminal import printable
 from messaging.worker import PREFIX
@@ -68,6 +69,21 @@ def revived(properties: Any) -> Any:
     fresh.headers = {key: value for key, value in _own(properties.headers or {}).items() if key not in ROUTING_HEADERS}
     fresh.user_id = None
     return fresh
+
+
+def with_route(properties: Any, letter: DeadLetter) -> Any:
+    """Adds the original route as a delayed retry carries it, so that a `Worker` gives it to the handler.
+
+    Over AMQP, only the default exchange reaches a single queue, and that replaces the route.
+    """
+    key = next(iter(letter.routing_keys), "")
+    if not letter.exchange and key in ("", letter.queue):
+        return properties
+
+    route = {"count": 0, "exchange": letter.exchange, "routing-key": key}
+    routed = copy.copy(properties)
+    routed.headers = {delayed_retries.PREFIX + name: value for name, value in route.items()} | properties.headers
+    return routed
 
 
 def origin(queue: str, reason: str) -> str:

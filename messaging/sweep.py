@@ -1,11 +1,11 @@
-"""Goes once over what waits in a dead-letter queue, and looks, replays or deletes.
+"""Goes once over what waits in a dead-letter queue, and looks, replays or deletes. It needs only AMQP 0-9-1.
 
 Nothing leaves the queue before it is safe: a replayed message is acknowledged after its own queue has confirmed it.
 Whatever is not acknowledged when the connection ends, in whichever way, stands in the queue again. So a kill in the
-middle can leave up to WINDOW messages in both queues, never one in none.
+middle can leave a few messages in both queues, never one in none.
 """
 
-import time
+import hashlib
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -13,27 +13,24 @@ from enum import Enum
 from typing import Any
 
 import pika
+from pika.exceptions import AMQPError, NackError, UnroutableError
 
-from messaging.dead_letter import DeadLetter, read, revived
-from messaging.errors import UnavailableError
+from messaging.dead_letter import DeadLetter, read, revived, with_route
+from messaging.errors import MessagingError, UnavailableError
 from messaging.message import SHORT_STRING
-from messaging.properties import deliver_undecodable, encoding_problem
-
-WINDOW = 200
-"""Messages on their way at once."""
-
-QUIET_SECONDS = 3.0
-"""Without a delivery for so long, the rest is with another consumer."""
-
-CONFIRM_SECONDS = 20.0
-"""A queue that confirms nothing for so long has lost its majority, or is overloaded."""
-
+from messaging.properties import encoding_problem
+from messaging.queue_pages import WINDOW, Delivered, QueuePages
+from messaging.queue_probe import QueueProbe, answered, disconnect
+from messaging.replay_target import PACED, UNSEEN_POLICY, Limits, Obstacle, Target
 
 DRY_RUN_LOOKS_AT = 10_000
 """Messages, at most: a dry run fetches them and gives them back."""
 
-SETTLE_SECONDS = 0.2
-"""At the end, for deliveries that are on their way: pika rejects what comes after a cancel, and rejections count."""
+CHANGED = "the selected messages are not those of the dry run"
+
+
+class SelectionError(MessagingError):
+    """Nothing was deleted, because the selected messages may not be those that were shown."""
 
 
 class Act(Enum):
@@ -46,7 +43,7 @@ class Act(Enum):
 
 @dataclass
 class Outcome:
-    """What a sweep did."""
+    """What a sweep did, or in a dry run would do."""
 
     waiting: int = 0
     """Messages in the queue when it began."""
@@ -57,18 +54,17 @@ class Outcome:
     """All that were wanted (and replayed or deleted, if that was asked for), by queue and reason."""
     left: Counter[str] = field(default_factory=Counter)
     """What could not be replayed, by the reason."""
-
-
-@dataclass
-class _InFlight:
-    delivery_tag: int
-    letter: DeadLetter
-    body: bytes
-    trouble: str = ""
+    selection: str = ""
+    """A digest of the messages to delete."""
+    notes: list[str] = field(default_factory=list)
 
 
 class Sweep:
-    """One sweep. `limit`: how many wanted messages at most. `look_at`: how many messages of any kind at most."""
+    """One sweep. `limit`: how many wanted messages at most. `look_at`: how many messages of any kind at most.
+
+    `expect`: delete only if `Outcome.selection` is this. `limits_of` and `force`: see `Target`.
+    `may_be_live`: the queue may be an application's, so unless it begins with a dead letter, one page is read.
+    """
 
     def __init__(
         self,
@@ -79,164 +75,163 @@ class Sweep:
         wanted: Callable[[DeadLetter], bool] = lambda _: True,
         limit: int | None = None,
         look_at: int | None = None,
+        dry_run: bool = False,
+        expect: str = "",
+        force: bool = False,
+        limits_of: Callable[[str], Limits | None] = lambda _: None,
+        may_be_live: bool = False,
     ) -> None:
         self._parameters, self._queue, self._act = parameters, queue, act
         self._wanted, self._limit, self._look_at = wanted, limit, look_at
-        self._outcome, self._taken, self._kept = Outcome(), 0, 0
-        self._in_flight: dict[int, _InFlight] = {}
-        self._published = 0
-        self._last_sign = time.monotonic()
-        self._trouble = ""
-        self._finished = False
-        self._consumers: list[str] = []
+        self._applies = act is not Act.LOOK and not dry_run
+        self._expect = expect
+        self._force = force
+        self._limits_of = limits_of
+        self._may_be_live = may_be_live
+
+        self._outcome = Outcome()
+        self._selected = 0
+        self._selects_unseen = self._omits_seen = self._omits_any = False
+        self._doomed: dict[int, bytes] = {}
+        """The digest of each message to delete, by delivery tag."""
+        self._targets: dict[str, Target] = {}
+        self._first_sent: dict[str, tuple[int, DeadLetter]] = {}
+        """By watched queue, the letter that an unseen limit would drop first. It is removed last."""
+        self._probe = QueueProbe(parameters)
         self._connection: Any = None
-        self._channel: Any = None
 
     def run(self) -> Outcome:
-        """Raises UnavailableError if the broker cannot be reached or stops answering; says what was done by then."""
-        self._connection = pika.SelectConnection(
-            self._parameters,
-            on_open_callback=lambda opened: opened.channel(on_open_callback=self._on_channel),  # type: ignore[arg-type]
-            on_open_error_callback=lambda _, error: self._on_closed(error),
-            on_close_callback=lambda _, error: self._on_closed(error),
-        )
-        self._connection.ioloop.start()
-        self._connection.ioloop.close()
-        if self._trouble:
-            done = f" after {self._outcome.counts.total()} messages" if self._act is not Act.LOOK else ""
+        """Raises SelectionError, or UnavailableError if the broker stops answering; that says what was done by then."""
+        try:
+            self._connection = pika.BlockingConnection(self._parameters)
+            self._sweep(QueuePages(self._connection, self._queue))
+        except (AMQPError, OSError) as error:
+            has_replayed = self._applies and self._act is Act.REPLAY
+            done = f" after {self._outcome.counts.total()} messages" if has_replayed else ""
             raise UnavailableError(
-                f"{self._queue} in virtual host {self._parameters.virtual_host}: {self._trouble}{done}. "
+                f"{self._queue} in virtual host {self._parameters.virtual_host}: {str(error) or repr(error)}{done}. "
                 "Nothing is lost: unfinished messages were requeued"
-            )
+            ) from error
+        finally:
+            self._probe.close()
+            disconnect(self._connection)
         return self._outcome
 
-    def _on_channel(self, channel: Any) -> None:
-        self._channel = channel
-        deliver_undecodable(channel)
-        channel.add_on_close_callback(lambda _, error: self._on_channel_closed(error))
-        channel.add_on_return_callback(self._on_returned)
-        channel.confirm_delivery(self._on_confirm, callback=lambda _: self._count())
-        self._watch()
+    def _sweep(self, pages: QueuePages) -> None:
+        self._outcome.waiting = pages.waiting
+        for page in pages:
+            for message in page:
+                self._consider(message, pages)
+            self._probe.keep_alive()
+            if self._has_seen_enough() and not self._must_read_on(page, pages):
+                break
 
-    def _count(self) -> None:
-        self._channel.queue_declare(self._queue, passive=True, callback=self._begin)
-
-    def _begin(self, declared: Any) -> None:
-        self._outcome.waiting = declared.method.message_count
-        self._look_at = min(self._outcome.waiting, self._look_at or self._outcome.waiting)
-        if self._look_at:
-            self._consume()
-        else:
-            self._finish()
-
-    def _consume(self) -> None:
-        """A consumer gets WINDOW messages, and more only as they are acknowledged."""
-        self._channel.basic_qos(prefetch_count=WINDOW)
-        self._consumers.append(self._channel.basic_consume(self._queue, self._on_message))
-
-    def _on_message(self, _channel: Any, method: Any, properties: Any, body: bytes) -> None:
-        self._last_sign = time.monotonic()
-        if self._finished or self._has_seen_enough():
-            return
-        self._outcome.looked += 1
-        letter = read(properties, body)
-        if not self._wanted(letter):
-            self._keep()
-        elif self._act is Act.REPLAY and (problem := self._replay_problem(letter, properties)):
-            self._outcome.left[problem] += 1
-            self._keep()
-        else:
-            self._taken += 1
-            self._take(method.delivery_tag, letter, properties, body)
-        self._finish_if_done()
-
-    def _replay_problem(self, letter: DeadLetter, properties: Any) -> str:
-        if not 0 < len(letter.queue.encode()) <= SHORT_STRING:
-            return "it names no queue that it came from"
-        return encoding_problem(revived(properties), self._connection.params.frame_max)
-
-    def _take(self, delivery_tag: int, letter: DeadLetter, properties: Any, body: bytes) -> None:
-        if self._act is Act.REPLAY:
-            self._published += 1
-            self._in_flight[self._published] = _InFlight(delivery_tag, letter, body)
-            self._channel.basic_publish("", letter.queue, body, revived(properties), mandatory=True)
-            return
-        self._note(letter)
-        if self._act is Act.DELETE:
-            self._channel.basic_ack(delivery_tag)
-        else:
-            self._keep()
-
-    def _keep(self) -> None:
-        """It stays unacknowledged, and so in the window. When that holds nothing else, another one is opened."""
-        self._kept += 1
-        if self._kept % WINDOW == 0:
-            self._consume()
-
-    def _on_returned(self, _channel: Any, method: Any, _properties: Any, body: bytes) -> None:
-        """Comes ahead of the message's confirm, and without its number. Equal messages may stand for each other."""
-        for sent in self._in_flight.values():
-            if not sent.trouble and (sent.letter.queue, sent.body) == (method.routing_key, body):
-                sent.trouble = f"there is no queue {method.routing_key} any more"
-                return
-
-    def _on_confirm(self, frame: Any) -> None:
-        self._last_sign = time.monotonic()
-        number, refused = frame.method.delivery_tag, frame.method.NAME == "Basic.Nack"
-        for tag in [tag for tag in self._in_flight if tag <= number] if frame.method.multiple else [number]:
-            sent = self._in_flight.pop(tag)
-            if refused or sent.trouble:
-                self._outcome.left[sent.trouble or f"queue {sent.letter.queue} refuses: it is full"] += 1
-                self._keep()
+        for queue, (tag, letter) in self._first_sent.items():
+            if self._targets[queue].obstacle is Obstacle.DROPPING:
+                self._outcome.counts -= Counter([(queue, letter.reason)])
+                self._outcome.left[Obstacle.DROPPING.value.format(queue)] += 1
             else:
-                self._channel.basic_ack(sent.delivery_tag)
-                self._note(sent.letter)
-        self._finish_if_done()
+                pages.remove(tag)
 
-    def _note(self, letter: DeadLetter) -> None:
+        doubt = self._delete(pages) if self._act is Act.DELETE else ""
+        pages.give_back()
+        if doubt:
+            raise SelectionError(doubt)
+
+    def _has_seen_enough(self) -> bool:
+        return self._outcome.looked == self._look_at or self._selected == self._limit
+
+    def _must_read_on(self, page: list[Delivered], pages: QueuePages) -> bool:
+        if self._may_be_live and not any(letter.queue for letter in self._outcome.done):
+            return False
+        if self._applies and self._act is Act.DELETE and not self._expect:
+            is_in_doubt = self._selects_unseen or pages.is_shared or not pages.can_keep_order
+            if is_in_doubt and not self._omits_seen:
+                return True
+        return pages.can_keep_order and page[-1].was_seen
+
+    def _consider(self, message: Delivered, pages: QueuePages) -> None:
+        letter = read(message.properties, message.body)
+        if self._has_seen_enough():
+            if self._wanted(letter):
+                self._omits_any = True
+                self._omits_seen |= message.was_seen
+            return
+
+        self._outcome.looked += 1
+        if not self._wanted(letter):
+            return
+
+        self._selected += 1
+        self._selects_unseen |= not message.was_seen
+        if self._act is Act.DELETE:
+            self._doomed[message.tag] = hashlib.sha256(ascii(letter).encode() + message.body).digest()
+        elif self._act is Act.REPLAY and (problem := self._replay(message, letter, pages)):
+            self._outcome.left[problem] += 1
+            return
+
         self._outcome.counts[letter.queue, letter.reason] += 1
         if len(self._outcome.done) < WINDOW:
             self._outcome.done.append(letter)
 
-    def _has_seen_enough(self) -> bool:
-        return self._outcome.looked == self._look_at or self._taken == self._limit
+    def _delete(self, pages: QueuePages) -> str:
+        """Deletes all selected messages, or none and returns why."""
+        self._outcome.selection = hashlib.sha256(b"".join(sorted(self._doomed.values()))).hexdigest()[:12]
+        doubt = self._doubt(pages)
+        if self._applies and not doubt:
+            for tag in self._doomed:
+                pages.remove(tag)
+        return doubt
 
-    def _finish_if_done(self) -> None:
-        if self._has_seen_enough() and not self._in_flight:
-            self._finish()
+    def _doubt(self, pages: QueuePages) -> str:
+        if self._expect:
+            return "" if self._expect == self._outcome.selection else CHANGED
+        if not (self._applies and self._limit):
+            return ""
 
-    def _watch(self) -> None:
-        silence = time.monotonic() - self._last_sign
-        if self._in_flight and silence > CONFIRM_SECONDS:
-            self._trouble = f"no confirm for {CONFIRM_SECONDS:.0f} s"
-            self._finish()
-        elif not self._in_flight and silence > QUIET_SECONDS:
-            self._finish()
-        else:
-            self._connection.ioloop.call_later(0.5, self._watch)
+        if pages.is_shared:
+            return "another consumer is reading the queue"
+        if self._selects_unseen and self._omits_seen:
+            return "new messages are ahead of those that were shown"
+        if self._omits_any and pages.waiting > WINDOW and not pages.can_keep_order:
+            return "before RabbitMQ 4.3, looking changes which messages come first"
+        return ""
 
-    def _finish(self) -> None:
-        if not self._finished:
-            self._finished = True
-            self._connection.ioloop.call_later(SETTLE_SECONDS, self._give_back)
+    def _replay(self, message: Delivered, letter: DeadLetter, pages: QueuePages) -> str:
+        """Returns why the letter stays, if it does."""
+        if not 0 < len(letter.queue.encode()) <= SHORT_STRING:
+            return Obstacle.NO_ORIGIN.value
+        properties = with_route(revived(message.properties), letter)
+        if problem := encoding_problem(properties, self._connection._impl.params.frame_max):
+            return problem
 
-    def _give_back(self) -> None:
-        """Each look would count as a failed delivery if the messages just came back with the connection's end, and with
-        too many of these a queue gives its messages up. (Before RabbitMQ 4.3 it counts either way.)"""
-        if self._channel and self._channel.is_open:
-            for consumer in self._consumers:
-                self._channel.basic_cancel(consumer)
-            self._channel.basic_nack(0, multiple=True, requeue=True)
-        if self._connection.is_open:
-            self._connection.close()
-        self._connection.ioloop.call_later(30, self._connection.ioloop.stop)  # a broker that does not say goodbye
+        target = self._target(letter.queue)
+        target.admit(len(message.body) + sum(map(len, properties.encode())))
+        if self._applies and not target.obstacle:
+            target.send(lambda: self._publish(pages.channel, letter.queue, message.body, properties))
+        if target.obstacle:
+            return target.obstacle.value.format(letter.queue)
 
-    def _on_channel_closed(self, error: Exception) -> None:
-        if not self._finished:
-            self._trouble = str(error)
-            self._finish()
+        if self._applies and target.is_watched and letter.queue not in self._first_sent:
+            self._first_sent[letter.queue] = (message.tag, letter)
+        elif self._applies:
+            pages.remove(message.tag)
+        return ""
 
-    def _on_closed(self, error: BaseException) -> None:
-        if not self._finished:
-            self._trouble = str(error) or type(error).__name__
-        self._connection.ioloop.stop()
+    def _target(self, queue: str) -> Target:
+        if queue not in self._targets:
+            target = self._targets[queue] = Target(self._probe, queue, self._limits_of(queue), force=self._force)
+            if (target.is_paced or target.is_watched) and not (self._applies or target.obstacle):
+                self._outcome.notes.append((PACED if target.is_paced else UNSEEN_POLICY).format(queue))
+        return self._targets[queue]
+
+    def _publish(self, channel: Any, queue: str, body: bytes, properties: Any) -> Obstacle | None:
+        """On the consuming channel, where each delivery allows a publish even if the team is over its budget."""
+        try:
+            with answered(self._connection):
+                channel.basic_publish("", queue, body, properties, mandatory=True)
+        except UnroutableError:
+            return Obstacle.MISSING
+        except NackError:
+            return Obstacle.FULL
+        return None

@@ -5,6 +5,8 @@
 %% The modules that work only together, and what is lost without them. Guards say that themselves (safeguard_code).
 features() ->
     [{[migration_inlet], "A migrated message shows another exchange than the one to which it was published."},
+     {[dead_letters_api, dead_letters_hold, dead_letters_message, dead_letters_sweep, dead_letters_target],
+      "Replayed dead letters have their exchange and routing key only in headers."},
      {[quorum_failover], "Queues take longer to elect a leader after a node is lost."},
      {[quorum_recovery], "A starting broker recovers its queues one at a time."},
      {[quorum_repair], "An incomplete queue or a replica that kept crashing waits until its broker restarts."},

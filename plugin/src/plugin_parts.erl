@@ -44,6 +44,7 @@ part_of("quorum_compat_queue") -> delayed_exchange; % all parts use it
 part_of("quorum_compat" ++ _) -> compatibility;
 part_of("vhost_" ++ _) -> budgets;
 part_of("safeguard_" ++ _) -> safeguards;
+part_of("dead_letters_" ++ _) -> backup;
 part_of("message_backup" ++ _) -> backup;
 part_of(Name) when Name =:= "quorum_failover"; Name =:= "quorum_recovery"; Name =:= "quorum_repair";
                    Name =:= "quorum_votes" -> failover;

@@ -22,6 +22,7 @@ of_server() ->
                 {compatibility, "prefetch", ?OLDEST, fun prefetch/1},
                 {compatibility, "leases", ?OLDEST, fun leases/1},
                 {compatibility, "length limits", ?OLDEST, fun limits/1},
+                {backup, "settling", ?HOLDING, fun settling/1},
                 {backup, "live entries", ?HOLDING, fun live_entries/1}],
     failing([{delayed_exchange, "messages", fun messages/0}, {delayed_exchange, "routing table", fun routing_table/0},
              {backup, "messages in a backup", fun archived_messages/0}]
@@ -83,6 +84,8 @@ leases(Empty) ->
 limits(Empty) ->
     [false, true] = [quorum_compat_tx:is_full(ask(overview, Queue))
                      || Queue <- [Empty, with_message(with_message(with_message(Empty)))]].
+
+settling(Empty) -> 0 = ask(query_messages_total, command({settle, {?TAG, self()}, [0]}, with_message(with_consumer(Empty)))).
 
 live_entries(Empty) ->
     {ra_seq, [1]} = ask(live_indexes, with_message(Empty)),

@@ -100,6 +100,7 @@ command(Q, Command) ->
 
 %% A failing command crashes every replica, so plugin_shapes tries each of these before the server starts.
 make({enqueue, Msg}) -> rabbit_fifo:make_enqueue(undefined, undefined, Msg);
+make({settle, Consumer, Ids}) -> rabbit_fifo:make_settle(Consumer, Ids);
 make({remove, Consumer}) -> rabbit_fifo:make_checkout(Consumer, remove, #{});
 %% A second checkout updates a consumer in place (merge_consumer/5, rabbit_fifo.erl).
 make({prefetch, Consumer, Count, Args, User}) ->

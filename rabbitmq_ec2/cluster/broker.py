@@ -254,6 +254,15 @@ class Broker:
             raise _refusal("POST", path, answer)
         return bool(answer.body)
 
+    def post_if_offered(self, path: str, body: Mapping[str, Any], timeout: float) -> dict[str, Any] | None:
+        """The object that `/api/<path>` answers with; None if there is no such path."""
+        answer = self._request("POST", f"/api/{path}", body=body, timeout=timeout)
+        if answer.status in (404, 405):
+            return None
+        if answer.status != 200 or not isinstance(answer.body, dict):
+            raise _refusal("POST", path, answer)
+        return answer.body
+
     def change(self, method: str, path: str, body: Mapping[str, Any] | None, timeout: float = 10) -> None:
         """Send a write request to `/api/<path>`. Raises Rejected for a 4xx status."""
         answer = self._request(method, f"/api/{path}", body=body, timeout=timeout)

@@ -3,6 +3,8 @@
 %% counted, it is appended again and reported as uncertain.
 -module(message_backup_import).
 -export([state/1, append/2, messages/1]).
+%% For replaying dead letters
+-export([rejects/1, room/1, publish/3]).
 
 %% Milliseconds without a confirm.
 -define(SILENCE, 45000).
@@ -196,11 +198,13 @@ save(QName, #{key := Key, via := Via}, #{position := Position} = Tally) ->
 %% An empty queue may become as long again as it was, if that pushes nothing out. A classic queue cannot: it enforces its
 %% limit by itself.
 is_limited(_, #{running := false}) -> false;
-is_limited(Q, #{was_empty := true, via := none}) ->
-    Overflows = overflows(Q),
-    Rejects = lists:prefix([<<"reject-publish">>], Overflows) andalso not lists:member(<<"drop-head">>, Overflows),
-    not (Rejects andalso amqqueue:get_type(Q) =:= rabbit_quorum_queue);
+is_limited(Q, #{was_empty := true, via := none}) -> not (rejects(Q) andalso amqqueue:get_type(Q) =:= rabbit_quorum_queue);
 is_limited(_, _) -> true.
+
+-spec rejects(amqqueue:amqqueue()) -> boolean().
+rejects(Q) ->
+    Overflows = overflows(Q),
+    lists:prefix([<<"reject-publish">>], Overflows) andalso not lists:member(<<"drop-head">>, Overflows).
 
 %% The policies' value, which a quorum queue prefers, and then the argument. An exemption can let `drop-head` in the
 %% argument win at any time (quorum_compat_overflow).

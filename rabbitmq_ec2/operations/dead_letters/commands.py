@@ -1,21 +1,21 @@
 """`python -m operations dead-letters ...`"""
 
 import logging
-from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 from typing import Annotated, Any
 
 import typer
 
-from messaging.dead_letter import DeadLetter, described, origin
-from messaging.errors import UnavailableError
-from messaging.sweep import DRY_RUN_LOOKS_AT, Act, Outcome, Sweep
+from messaging.dead_letter import described, origin
+from messaging.sweep import Act, Outcome
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, UNROUTABLE, hides_dead_lettering
 from rabbitmq_ec2.operations.cli import Env, Json, Yes, progress_to, reported, show
 from rabbitmq_ec2.operations.clients.broker import amqp_parameters, broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.environment import find_environment
+from rabbitmq_ec2.operations.dead_letters.sweeps import Request, sweep
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
 logging.getLogger("pika").setLevel(logging.CRITICAL)  # every error is reported once, in words
@@ -36,31 +36,11 @@ Vhost = Annotated[str, typer.Argument(help="A virtual host, such as /")]
 FromQueue = Annotated[str, typer.Option("--queue", help="Only messages from this queue.")]
 DiedOf = Annotated[Reason | None, typer.Option("--reason", help="Only messages dead-lettered for this reason.")]
 Limit = Annotated[int | None, typer.Option(min=1, help="Maximum number of messages, oldest first.")]
+Force = Annotated[bool, typer.Option("--force", help="Also replay messages that can expire in their queue.")]
+Expect = Annotated[str, typer.Option(metavar="DIGEST", help="Delete only if the dry run printed this digest.")]
 Unroutable = Annotated[
     bool, typer.Option("--unroutable", help=f"Use the {UNROUTABLE} queue: messages that {DEAD_LETTER} could not route.")
 ]
-
-
-@dataclass(frozen=True)
-class Choice:
-    """Which dead letters a command is about."""
-
-    env: str
-    vhost: str
-    unroutable: bool
-    queue: str
-    reason: Reason | None
-    limit: int | None
-
-    def sweep(self, act: Act) -> Outcome:
-        """Over these, the oldest first. One that only looks does not look at all of a long queue."""
-        parameters = _parameters(Deployment(find_environment(self.env)), self.vhost)
-        place = UNROUTABLE if self.unroutable else DEAD_LETTER
-        look_at = DRY_RUN_LOOKS_AT if act is Act.LOOK else None
-        return _swept(Sweep(parameters, place, act, wanted=self._fits, limit=self.limit, look_at=look_at))
-
-    def _fits(self, letter: DeadLetter) -> bool:
-        return self.queue in ("", letter.queue) and self.reason in (None, letter.reason)
 
 
 @dead_letter_commands.command("list")
@@ -110,7 +90,8 @@ def show_(
     as_json: Json = False,
 ) -> None:
     """Show each message's source queue, reason, headers and payload preview, without removing it."""
-    outcome = Choice(env, vhost, unroutable, queue, reason, limit).sweep(Act.LOOK)
+    request = Request(vhost, _place(unroutable), Act.LOOK, queue, reason or "", limit)
+    outcome = _swept(Deployment(find_environment(env)), request)
     lines = [f"{outcome.waiting} waiting"]
     for letter in outcome.done:
         lines += ["", *described(letter)]
@@ -128,9 +109,11 @@ def replay(
     unroutable: Unroutable = False,
     yes: Yes = False,
     as_json: Json = False,
+    force: Force = False,
 ) -> None:
-    """Republish messages to their source queues. An interruption can cause duplicates, but no loss."""
-    _act(Act.REPLAY, Choice(env, vhost, unroutable, queue, reason, limit), yes=yes, as_json=as_json)
+    """Return messages to their source queues, as far as these can take them. An interruption can cause duplicates."""
+    request = Request(vhost, _place(unroutable), Act.REPLAY, queue, reason or "", limit, apply=yes, force=force)
+    _act(env, request, as_json=as_json)
 
 
 @dead_letter_commands.command()
@@ -144,24 +127,43 @@ def purge(
     unroutable: Unroutable = False,
     yes: Yes = False,
     as_json: Json = False,
+    expect: Expect = "",
 ) -> None:
     """Delete messages permanently."""
-    _act(Act.DELETE, Choice(env, vhost, unroutable, queue, reason, limit), yes=yes, as_json=as_json)
+    request = Request(vhost, _place(unroutable), Act.DELETE, queue, reason or "", limit, apply=yes, expect=expect)
+    _act(env, request, as_json=as_json)
 
 
-def _act(act: Act, choice: Choice, *, yes: bool, as_json: bool) -> None:
-    outcome = choice.sweep(act if yes else Act.LOOK)
-    verb = {Act.REPLAY: "replayed", Act.DELETE: "deleted"}[act]
-    done = verb if yes else f"would be {verb}"
+def _place(unroutable: bool) -> str:
+    return UNROUTABLE if unroutable else DEAD_LETTER
+
+
+def _act(env: str, request: Request, *, as_json: bool) -> None:
+    outcome = _swept(Deployment(find_environment(env)), request)
+
+    would = "" if request.apply else "would be "
+    done = would + {Act.REPLAY: "replayed", Act.DELETE: "deleted"}[request.act]
     lines = [f"{count} {done}: {origin(*which)}" for which, count in outcome.counts.most_common()]
-    lines += [f"{count} skipped: {why}" for why, count in outcome.left.most_common()]
-    show(_summary(outcome, done), as_json, lines or ["no matching messages"])
-    if not yes:
-        unseen = outcome.waiting - outcome.looked
-        more = f" ({unseen} of {outcome.waiting} were not inspected)" if unseen and not choice.limit else ""
-        progress_to(as_json)(f"dry run: nothing was changed{more}; add --yes to apply")
-    if outcome.left:
+    lines += [f"{count} {would}skipped: {why}" for why, count in outcome.left.most_common()]
+    selection = {"selection": outcome.selection} if request.act is Act.DELETE else {}
+    show(_summary(outcome, done) | selection, as_json, lines or ["no matching messages"])
+
+    for note in outcome.notes:
+        progress_to(as_json)(f"note: {note}")
+    if not request.apply:
+        progress_to(as_json)(_how_to_apply(request, outcome))
+    elif outcome.left:
         raise typer.Exit(ExitCode.NOT_READY)
+
+
+def _how_to_apply(request: Request, outcome: Outcome) -> str:
+    unseen = outcome.waiting - outcome.looked
+    more = f" ({unseen} of {outcome.waiting} were not inspected)" if unseen and not request.limit else ""
+
+    how = "--yes to apply"
+    if request.act is Act.DELETE and outcome.counts:
+        how = f"--yes --limit {outcome.counts.total()} --expect {outcome.selection} to delete exactly these"
+    return f"dry run: nothing was changed{more}; add {how}"
 
 
 def _summary(outcome: Outcome, done: str) -> dict[str, Any]:
@@ -169,22 +171,15 @@ def _summary(outcome: Outcome, done: str) -> dict[str, Any]:
     return {"waiting": outcome.waiting, done.replace(" ", "_"): counts, "left": dict(outcome.left)}
 
 
-def _swept(sweep: Sweep) -> Outcome:
-    try:
-        return sweep.run()
-    except UnavailableError as error:
-        remedy = "`dead-letters list` names the virtual hosts; if the broker did not answer, see `status`."
-        raise OperationError(f"{error}.", remedy) from error
-
-
-def _parameters(deployment: Deployment, vhost: str) -> Any:
-    return amqp_parameters(deployment, vhost, "operations dead-letters")
+def _swept(deployment: Deployment, request: Request) -> Outcome:
+    parameters = partial(amqp_parameters, deployment, request.vhost, "operations dead-letters")
+    return sweep(broker_of(deployment), parameters, request)
 
 
 def _waiting(deployment: Deployment, vhost: str, queue: str) -> dict[str, Any]:
     row: dict[str, Any] = {"vhost": vhost, "queue": queue, "waiting": None, "since": None}
     try:
-        outcome = _swept(Sweep(_parameters(deployment, vhost), queue, Act.LOOK, limit=1))
+        outcome = _swept(deployment, Request(vhost, queue, limit=1))
     except OperationError as error:  # deleted meanwhile, or without a majority: the others are still worth a look
         return {**row, "trouble": error.message}
     oldest = outcome.done[0].since if outcome.done else None

@@ -1,0 +1,165 @@
+"""How many replayed messages a queue takes without dropping any or letting them expire, judged over AMQP 0-9-1."""
+
+import math
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from enum import Enum
+from typing import Any
+
+from pika import spec
+from pika.exceptions import ChannelClosedByBroker
+
+from messaging.queue_probe import QueueProbe
+
+PATIENCE_SECONDS = 5.0
+"""For consumers to empty their queue. A longer wait would take more expiries under an unseen policy for deliveries."""
+SHORTEST_TTL_SECONDS = 1.0
+"""Below this, a delivery cannot be told from an expiry."""
+POLL_SECONDS = 0.005
+
+PACED = "queue {} gets one message at a time; if its consumers fall behind, the rest stay dead letters"
+UNSEEN_POLICY = "queue {} has no consumer: if a policy gives it a TTL or a length limit, start one before you replay"
+
+
+class Obstacle(Enum):
+    """Why a selected letter stays. The text takes the name of the letter's queue."""
+
+    NO_ORIGIN = "it names no queue that it came from"
+    MISSING = "there is no queue {} any more"
+    FULL = "queue {} refuses: it is full"
+    UNAVAILABLE = "queue {} does not answer"
+    ALARM = "the broker has a memory or disk alarm"
+    ELSEWHERE = "another consumer of the dead-letter queue has it"
+    EXPIRING = "it could expire in queue {}: start a consumer, or accept that with --force"
+    BUSY = "the consumers of queue {} are busy, so it could expire: repeat later, or accept that with --force"
+    UNCERTAIN = "queue {} or its consumers did not take a message in time; what was sent last can arrive twice"
+    UNKNOWN = "the limits of queue {} cannot be read: start a consumer, or add --force if it has none"
+    DROPPING = "queue {} stopped growing, so a policy may have dropped its oldest message: start a consumer first"
+
+
+@dataclass(frozen=True)
+class Limits:
+    """What can remove a message from a queue before a consumer gets it."""
+
+    length: float = math.inf
+    size: float = math.inf
+    ttl_seconds: float = math.inf
+    expires: bool = False
+    overflow: str = ""
+    is_complete: bool = False
+    """Whether policies were taken into account."""
+
+    @classmethod
+    def of(cls, arguments: Mapping[str, Any], policy: Mapping[str, Any] | None = None) -> "Limits":
+        """The stricter value wins. `policy` is the queue's effective definition, if that is known."""
+
+        def values(name: str) -> list[Any]:
+            return [each for each in (arguments.get(f"x-{name}"), (policy or {}).get(name)) if each is not None]
+
+        def lowest(name: str) -> float:
+            return min((each for each in values(name) if isinstance(each, int)), default=math.inf)
+
+        return cls(
+            length=lowest("max-length"),
+            size=lowest("max-length-bytes"),
+            ttl_seconds=lowest("message-ttl") / 1000,
+            expires=bool(values("expires")),
+            overflow="drop-head" if "drop-head" in values("overflow") else str(next(iter(values("overflow")), "")),
+            is_complete=policy is not None,
+        )
+
+
+class Target:
+    """One queue during one replay. After the first letter that stays, all later ones stay too, which keeps their order.
+
+    Without `limits`, the queue's arguments are read. `force` accepts expiry, and limits that cannot be seen.
+    """
+
+    def __init__(self, probe: QueueProbe, queue: str, limits: Limits | None, *, force: bool) -> None:
+        self.obstacle: Obstacle | None = None
+        self.is_paced = False
+        """Whether a message is sent only into the empty queue, and counts once a consumer has it."""
+        self.is_watched = False
+        """Whether the queue must grow with each message, because it may have a limit that cannot be seen."""
+
+        self._probe = probe
+        self._queue = queue
+        self._limits = Limits()
+        self._ready = 0
+        self._free_messages = self._free_bytes = math.inf
+
+        try:
+            self._inspect(limits, force=force)
+        except ChannelClosedByBroker as refusal:
+            if refusal.reply_code == spec.NOT_FOUND:
+                self.obstacle = Obstacle.MISSING
+            elif not force:
+                self.obstacle = Obstacle.UNKNOWN
+
+    def admit(self, size: int) -> None:
+        """Reserve space for a message of so many bytes, or set `obstacle`."""
+        if self._free_messages < 1 or self._free_bytes < size:
+            self.obstacle = self.obstacle or Obstacle.FULL
+        elif not self.is_paced:
+            self._free_messages -= 1
+            self._free_bytes -= size
+
+    def send(self, publish: Callable[[], Obstacle | None]) -> None:
+        """Publish an admitted message when the queue can take it, or set `obstacle`."""
+        try:
+            self.obstacle = self._hand_over(publish) if self.is_paced else self._append(publish)
+        except ChannelClosedByBroker as refusal:
+            if refusal.reply_code != spec.NOT_FOUND:
+                raise
+            self.obstacle = Obstacle.MISSING
+
+    def _inspect(self, limits: Limits | None, *, force: bool) -> None:
+        self._ready, consumers = self._probe.counts(self._queue)
+        if limits is None:
+            arguments = self._probe.arguments(self._queue)
+            limits = Limits.of(arguments or {})
+            has_unseen_limit = limits.overflow == "drop-head" and min(limits.length, limits.size) == math.inf
+            if (arguments is None or has_unseen_limit) and not (consumers or force):
+                self.obstacle = Obstacle.UNKNOWN
+
+        if force:
+            limits = replace(limits, ttl_seconds=math.inf, expires=False, is_complete=True)
+        has_ttl = limits.ttl_seconds < math.inf
+        if limits.ttl_seconds < SHORTEST_TTL_SECONDS or ((has_ttl or limits.expires) and not consumers):
+            self.obstacle = Obstacle.EXPIRING
+
+        self._limits = limits
+        self.is_paced = bool(consumers) and (has_ttl or not limits.is_complete)
+        self.is_watched = not consumers and not limits.is_complete
+
+        waiting = 0 if self.is_paced else self._ready
+        self._free_messages = limits.length - waiting
+        if limits.size < math.inf and not limits.overflow.startswith("reject-publish"):
+            self._free_bytes = 0 if waiting else limits.size  # AMQP does not tell the size of what waits
+
+    def _hand_over(self, publish: Callable[[], Obstacle | None]) -> Obstacle | None:
+        if not self._is_empty_by(time.monotonic() + PATIENCE_SECONDS):
+            return Obstacle.BUSY
+
+        # If the queue is empty before the TTL is over, the message has not expired.
+        deadline = time.monotonic() + min(PATIENCE_SECONDS, self._limits.ttl_seconds)
+        return publish() or (None if self._is_empty_by(deadline) else Obstacle.UNCERTAIN)
+
+    def _append(self, publish: Callable[[], Obstacle | None]) -> Obstacle | None:
+        if not self.is_watched and self._limits.length == math.inf:
+            return publish()
+
+        before, _ = self._probe.counts(self._queue)
+        if before >= self._limits.length:
+            return Obstacle.FULL
+        if obstacle := publish():
+            return obstacle
+
+        after, consumers = self._probe.counts(self._queue)
+        return Obstacle.DROPPING if self.is_watched and after <= before and not consumers else None
+
+    def _is_empty_by(self, deadline: float) -> bool:
+        while self._probe.counts(self._queue)[0] and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+        return time.monotonic() < deadline

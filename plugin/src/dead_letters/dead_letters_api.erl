@@ -1,0 +1,69 @@
+%% POST /api/dead-letters looks at, replays or deletes a quorum queue's dead letters. It is for administrators only.
+%%
+%% The request is a JSON object with the fields of request() in dead_letters_sweep. The response has a space for each
+%% second of work, which keeps a load balancer waiting, and then the outcome. The work stops if the client disconnects.
+-module(dead_letters_api).
+-behaviour(rabbit_mgmt_extension).
+-include_lib("rabbitmq_management_agent/include/rabbit_mgmt_records.hrl").
+-export([dispatcher/0, web_ui/0, init/2, allowed_methods/2, is_authorized/2, content_types_accepted/2, write/2]).
+
+-spec dispatcher() -> [{string(), module(), []}].
+dispatcher() ->
+    case plugin_parts:runs(?MODULE) of
+        true -> [{"/dead-letters", ?MODULE, []}];
+        false -> []
+    end.
+
+-spec web_ui() -> [{javascript, []}].
+web_ui() -> [{javascript, []}].
+
+-spec init(map(), []) -> {cowboy_rest, map(), #context{}}.
+init(Req, _) -> {cowboy_rest, Req, #context{}}.
+
+-spec allowed_methods(map(), #context{}) -> {[binary()], map(), #context{}}.
+allowed_methods(Req, Context) -> {[<<"POST">>], Req, Context}.
+
+-spec is_authorized(map(), #context{}) -> {term(), map(), #context{}}.
+is_authorized(Req, Context) -> rabbit_mgmt_util:is_authorized_admin(Req, Context).
+
+-spec content_types_accepted(map(), #context{}) -> {list(), map(), #context{}}.
+content_types_accepted(Req, Context) -> {[{{<<"application">>, <<"json">>, '*'}, write}], Req, Context}.
+
+-spec write(map(), #context{}) -> {term(), map(), #context{}}.
+write(Req0, Context) ->
+    {_, Body, Req} = cowboy_req:read_body(Req0),
+    try parse(Body) of
+        Request -> {stop, serve(Request, Req), Context}
+    catch error:_ ->
+        rabbit_mgmt_util:bad_request(<<"expected vhost, queue, act, apply, force, origin, reason, limit and expect">>, Req, Context)
+    end.
+
+%% No field has a default, so that a misspelled filter cannot select everything.
+parse(Body) ->
+    #{<<"vhost">> := <<VHost/binary>>, <<"queue">> := <<Name/binary>>, <<"act">> := Act, <<"apply">> := Apply,
+      <<"force">> := Force, <<"origin">> := <<From/binary>>, <<"reason">> := <<Reason/binary>>, <<"limit">> := Limit,
+      <<"expect">> := <<Expect/binary>>} = message_backup_text:unescape(rabbit_json:decode(Body)),
+    true = is_boolean(Apply) andalso is_boolean(Force),
+    true = Limit =:= null orelse (is_integer(Limit) andalso Limit > 0),
+
+    #{queue => rabbit_misc:r(VHost, queue, Name),
+      act => map_get(Act, #{<<"look">> => look, <<"replay">> => replay, <<"delete">> => delete}),
+      apply => Apply, force => Force, origin => From, reason => Reason, limit => Limit, expect => Expect}.
+
+serve(Request, Req0) ->
+    cowboy_req:cast({set_options, #{idle_timeout => infinity}}, Req0),
+    Req = cowboy_req:stream_reply(200, #{<<"content-type">> => <<"application/json">>}, Req0),
+
+    Client = self(),
+    {Sweep, _} = spawn_monitor(fun() -> Client ! {self(), dead_letters_sweep:run(Request, Client)} end),
+    cowboy_req:stream_body(rabbit_json:encode(message_backup_text:escape(await(Sweep, Req))), fin, Req),
+    Req.
+
+await(Sweep, Req) ->
+    receive
+        {Sweep, Outcome} -> Outcome;
+        {'DOWN', _, process, Sweep, _} -> #{error => failed}
+    after 1000 ->
+        cowboy_req:stream_body(<<" ">>, nofin, Req),
+        await(Sweep, Req)
+    end.

@@ -1,0 +1,112 @@
+%% What a stored dead letter says about its origin, and the message that it was before. Compare messaging/dead_letter.py.
+-module(dead_letters_message).
+-include_lib("rabbit/include/mc.hrl").
+-include_lib("rabbit_common/include/rabbit.hrl").
+-include_lib("rabbit_common/include/rabbit_framing.hrl").
+-export([origin/1, fingerprint/1, revived/1, preview/1]).
+-export_type([fingerprint/0]).
+
+-type fingerprint() :: <<_:128>>.
+
+%% PAYLOAD_START, messaging/dead_letter.py
+-define(PAYLOAD_START, 100).
+-define(FIRST_DEATH, [<<"x-first-death-queue">>, <<"x-first-death-reason">>, <<"x-first-death-exchange">>]).
+-define(LAST_DEATH, [<<"x-last-death-queue">>, <<"x-last-death-reason">>, <<"x-last-death-exchange">>]).
+-define(COUNTS, [<<"x-delivery-count">>, <<"x-acquired-count">>]).
+
+%% Both are empty for a message that was published to the dead-letter queue directly.
+-spec origin(mc:state()) -> {Queue :: binary(), Reason :: binary()}.
+origin(Msg) ->
+    {Origin, _, _} = last_death(Msg),
+    Origin.
+
+%% The same in the log and in a delivery. Letters share one only if they are equal, down to the millisecond of their death.
+-spec fingerprint(mc:state()) -> fingerprint().
+fingerprint(Msg) ->
+    {mc, _, Data, Annotations} = mc:prepare(store, Msg),
+    Lasting = maps:with([deaths, ?ANN_RECEIVED_AT_TIMESTAMP, ?ANN_EXCHANGE, ?ANN_ROUTING_KEYS, ?ANN_PRIORITY], Annotations),
+    binary_part(crypto:hash(sha256, term_to_iovec({Data, Lasting}, [deterministic])), 0, 16).
+
+%% Without `ttl`, the message cannot expire by itself, while AMQP 0-9-1 and STOMP still deliver its `expiration`.
+-spec revived(mc:state()) -> mc:state().
+revived(Msg) ->
+    {{Queue, _}, Exchange, Keys} = last_death(Msg),
+    {mc, Protocol, Data, Annotations} = case deaths(Msg) of
+                                            [] -> without_death_headers(Msg);
+                                            Deaths -> with_deaths(before(Queue, Deaths), Msg)
+                                        end,
+
+    Fresh = maps:without([ttl, delivery_count, acquired_count, <<"x-opt-delivery-time">> | ?COUNTS], Annotations),
+    {mc, Protocol, Data, Fresh#{?ANN_EXCHANGE => Exchange, ?ANN_ROUTING_KEYS => message_backup_terms:routing_keys(Keys)}}.
+
+%% The AMQP 0-9-1 properties and the first bytes, in Base64.
+-spec preview(mc:state()) -> #{properties := binary(), payload := binary()}.
+preview(Msg) ->
+    Content = mc:protocol_state(mc:convert(mc_amqpl, Msg)),
+    #content{properties_bin = Properties, payload_fragments_rev = Parts} = rabbit_binary_generator:ensure_content_encoded(Content),
+    Payload = iolist_to_binary(lists:reverse(Parts)),
+    #{properties => base64:encode(Properties),
+      payload => base64:encode(binary_part(Payload, 0, min(?PAYLOAD_START, byte_size(Payload))))}.
+
+last_death(Msg) ->
+    case deaths(Msg) of
+        [{{Queue, Reason}, #death{exchange = Exchange, routing_keys = Keys}} | _] -> {{Queue, atom_to_binary(Reason)}, Exchange, Keys};
+        [] -> death_in(headers(Msg))
+    end.
+
+%% ---- Deaths that this broker recorded, latest first ----
+
+deaths(Msg) ->
+    case mc:get_annotation(deaths, Msg) of
+        undefined -> [];
+        #deaths{last = Last, records = Records} -> [{Last, map_get(Last, Records)} | maps:to_list(maps:remove(Last, Records))];
+        Deaths -> Deaths
+    end.
+
+%% Those that the queue's consumer saw at its first delivery, such as the expiry in a wait queue.
+before(Queue, Deaths) ->
+    First = lists:min([Time || {{Name, _}, #death{anns = #{first_time := Time}}} <- Deaths, Name =:= Queue]),
+    [Death || {{Name, _}, #death{anns = #{last_time := Time}}} = Death <- Deaths, Name =/= Queue, Time =< First].
+
+with_deaths([], {mc, Protocol, Data, Annotations}) ->
+    {mc, Protocol, Data, maps:without([deaths | ?FIRST_DEATH ++ ?LAST_DEATH], Annotations)};
+with_deaths([{{Queue, Reason}, #death{exchange = Exchange}} | _] = Deaths, {mc, Protocol, Data, Annotations}) ->
+    Last = maps:from_list(lists:zip(?LAST_DEATH, [Queue, atom_to_binary(Reason), Exchange])),
+    {mc, Protocol, Data, maps:merge(Annotations, Last#{deaths => Deaths})}.
+
+%% ---- Deaths in headers: of a letter that a shovel has moved, or that the messaging library has published ----
+
+headers({mc, mc_amqpl, Content, _}) ->
+    case rabbit_binary_parser:ensure_content_decoded(Content) of
+        #content{properties = #'P_basic'{headers = [_ | _] = Headers}} -> Headers;
+        _ -> []
+    end;
+headers(_) -> [].
+
+death_in(Headers) ->
+    case lists:keyfind(<<"x-death">>, 1, Headers) of
+        {_, array, [{table, Death} | _]} ->
+            {{text(<<"queue">>, Death), text(<<"reason">>, Death)}, text(<<"exchange">>, Death),
+             [Key || {<<"routing-keys">>, array, Keys} <- Death, {longstr, Key} <- Keys]};
+        _ ->
+            {{text(<<"x-failed-queue">>, Headers), text(<<"x-failed-reason">>, Headers)}, text(<<"x-failed-exchange">>, Headers),
+             [text(<<"x-failed-routing-key">>, Headers)]}
+    end.
+
+text(Name, Table) ->
+    case lists:keyfind(Name, 1, Table) of
+        {_, longstr, Text} -> binary:copy(Text); % or it would keep a whole batch in memory
+        _ -> <<>>
+    end.
+
+without_death_headers({mc, mc_amqpl, Stored, Annotations} = Msg) ->
+    Headers = headers(Msg),
+    IsOfLibrary = not lists:keymember(<<"x-death">>, 1, Headers),
+    IsMark = fun(<<"x-failed-", _/binary>>) -> IsOfLibrary;
+                (Name) -> lists:member(Name, [<<"x-death">> | ?FIRST_DEATH ++ ?LAST_DEATH ++ ?COUNTS])
+             end,
+
+    #content{properties = Properties} = Content = rabbit_binary_parser:ensure_content_decoded(Stored),
+    Own = Properties#'P_basic'{headers = [Header || {Name, _, _} = Header <- Headers, not IsMark(Name)]},
+    {mc, mc_amqpl, rabbit_binary_generator:ensure_content_encoded(Content#content{properties = Own, properties_bin = none}), Annotations};
+without_death_headers(Msg) -> Msg.

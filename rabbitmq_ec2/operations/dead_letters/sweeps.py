@@ -1,0 +1,116 @@
+"""Has the plugin go through a dead-letter queue (plugin/src/dead_letters), or does so over AMQP where it cannot."""
+
+from base64 import b64decode
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import pika
+
+from messaging.dead_letter import DeadLetter, read
+from messaging.errors import UnavailableError
+from messaging.replay_target import PACED, Limits, Obstacle
+from messaging.sweep import CHANGED, DRY_RUN_LOOKS_AT, Act, Outcome, SelectionError, Sweep
+from rabbitmq_ec2.cluster.broker import Broker, quoted
+from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+
+SILENCE_SECONDS = 60
+"""The plugin sends a byte each second while it works."""
+
+WITHOUT_PLUGIN = (
+    "this cluster cannot replay with the original route, so consumers get it in the headers x-retry-exchange and "
+    "x-retry-routing-key (docs/dead-letters.md#the-librarys-command)"
+)
+
+
+@dataclass(frozen=True)
+class Request:
+    """Which dead letters a command is about, and what happens to them. `Sweep` explains the last fields."""
+
+    vhost: str
+    queue: str
+    act: Act = Act.LOOK
+    origin: str = ""
+    reason: str = ""
+    limit: int | None = None
+    apply: bool = False
+    force: bool = False
+    expect: str = ""
+
+
+def sweep(broker: Broker, parameters: Callable[[], Any], request: Request) -> Outcome:
+    """`parameters` gives pika's for the virtual host. Raises OperationError."""
+    try:
+        return _in_plugin(broker, request) or _over_amqp(broker, parameters(), request)
+    except SelectionError as error:
+        remedy = "Repeat the dry run and use the options that it prints, or select with only --queue and --reason."
+        raise OperationError(f"Nothing was deleted: {error}.", remedy, ExitCode.NOT_READY) from error
+    except (UnavailableError, Unreachable) as error:
+        remedy = "`dead-letters list` names the virtual hosts; if the broker did not answer, see `status`."
+        if request.apply:
+            remedy += " Part of the work may be done, so do a dry run before you repeat the command."
+        raise OperationError(f"{error}.", remedy) from error
+
+
+def _in_plugin(broker: Broker, request: Request) -> Outcome | None:
+    body = vars(request) | {"act": request.act.value}
+    answer = broker.post_if_offered("dead-letters", body, SILENCE_SECONDS)
+    place = f"{request.queue} in virtual host {request.vhost}"
+
+    match answer:
+        case None | {"error": "unsupported"}:
+            return None
+        case {"error": "changed"}:
+            raise SelectionError(CHANGED)
+        case {"error": "in_use"}:
+            raise OperationError(f"Another replay or purge is at work on {place}.", "Wait for it.", ExitCode.NOT_READY)
+        case {"error": _}:
+            raise UnavailableError(f"{place} does not answer or cannot be read; the broker's log has the cause")
+
+    outcome = Outcome(waiting=answer["waiting"], looked=answer["waiting"], selection=answer["selection"])
+    outcome.done = [_letter(preview) for preview in answer["previews"]]
+    outcome.notes = [] if request.apply else [PACED.format(queue) for queue in answer["paced"]]
+    for group in answer["fates"]:
+        if group["fate"] == "done":
+            outcome.counts[group["queue"], group["reason"]] += group["count"]
+        else:
+            outcome.left[Obstacle[group["fate"].upper()].value.format(group["queue"])] += group["count"]
+    return outcome
+
+
+def _letter(preview: dict[str, str]) -> DeadLetter:
+    properties: Any = pika.BasicProperties()
+    try:
+        properties.decode(b64decode(preview["properties"]))
+    except Exception as error:  # pika cannot decode all that RabbitMQ accepts, such as deeply nested headers
+        properties.headers = {"x-death": [preview], "undecodable": repr(error)}
+    return read(properties, b64decode(preview["payload"]))
+
+
+def _over_amqp(broker: Broker, parameters: Any, request: Request) -> Outcome:
+    outcome = Sweep(
+        parameters,
+        request.queue,
+        request.act,
+        wanted=lambda letter: request.origin in ("", letter.queue) and request.reason in ("", letter.reason),
+        limit=request.limit,
+        look_at=None if request.apply else DRY_RUN_LOOKS_AT,
+        dry_run=not request.apply,
+        expect=request.expect,
+        force=request.force,
+        limits_of=partial(_limits, broker, request.vhost),
+    ).run()
+
+    if request.act is Act.REPLAY and outcome.counts:
+        outcome.notes.append(WITHOUT_PLUGIN)
+    return outcome
+
+
+def _limits(broker: Broker, vhost: str, queue: str) -> Limits | None:
+    path = f"queues/{quoted(vhost)}/{quoted(queue)}"
+    found = broker.get(path, dict) if broker.has(path) else {}
+    if "effective_policy_definition" not in found:  # a new queue has no statistics yet
+        return None
+    return Limits.of(found["arguments"], found["effective_policy_definition"] or {})

@@ -1,0 +1,249 @@
+"""`rabbitmq-ec2 dead-letters` and the library's command, on a broker with the plugin and on a stock one."""
+
+import json
+import re
+import struct
+import urllib.error
+from itertools import count, product
+
+import pika
+import pytest
+from typer.testing import CliRunner
+
+from messaging.queue_pages import WINDOW
+from messaging.sweep import Act, SelectionError, Sweep
+from rabbitmq_ec2.cluster.limits import DEAD_LETTER, HOLDING_QUEUES
+from rabbitmq_ec2.operations.dead_letters import commands
+from tests.lab.apart.brokers import broker_image, plain_brokers
+from tests.lab.apart.combinations.letter_tools import Tool, await_ready, consuming, drained, ids, make_letters, ready
+from tests.lab.apart.values.encoding import uint
+from tests.lab.apart.values.team import Team, broker_with_all_protocols
+
+pytestmark = pytest.mark.lab
+
+NUMBERS = count()
+PARTS = {
+    "amqp091": {"header": {"own": "1"}, "property": {"message-id": "m", "expiration": "600000", "priority": b"\7"}},
+    "amqp10": {
+        "property": {"subject": "paid", "group-id": "g", "group-sequence": uint(3)},
+        "annotation": {"x-own": "1"},
+        "body": {"value": uint(17)},
+        "footer": {"x-sum": "abc"},
+    },
+    "mqtt": {"property": {"response-topic": "a/b", "correlation-data": struct.pack(">I", 2**32 - 1)}},
+    "stomp": {"header": {"own": "1", "content-type": "text/plain"}},
+}
+
+
+@pytest.fixture(scope="module")
+def ours(tmp_path_factory):
+    with broker_with_all_protocols(tmp_path_factory.mktemp("ours"), cluster=84) as broker:
+        yield broker
+
+
+@pytest.fixture(scope="module")
+def stock(tmp_path_factory):
+    with plain_brokers(broker_image(), tmp_path_factory.mktemp("stock"), 1, plugins=(), cluster=85) as broker:
+        yield broker
+
+
+@pytest.fixture(params=["operator ours", "operator stock", "library stock"])
+def tool(request):
+    name, kind = request.param.split()
+    tool = Tool(name, request.getfixturevalue(kind), f"team{next(NUMBERS)}")
+    tool.brokers.api("PUT", f"vhosts/{tool.vhost}", {})
+    with tool.channel() as channel:
+        channel.exchange_declare(DEAD_LETTER, "fanout", durable=True, arguments=HOLDING_QUEUES[DEAD_LETTER])
+        channel.queue_declare(DEAD_LETTER, durable=True)
+        channel.queue_bind(DEAD_LETTER, DEAD_LETTER)
+    return tool
+
+
+@pytest.fixture
+def channel(tool):
+    with tool.channel() as opened:
+        yield opened
+
+
+def only(*tools):
+    return pytest.mark.parametrize("tool", tools, indirect=True)
+
+
+def letters(channel, number, arguments=None):
+    names = [str(each) for each in range(number)]
+    make_letters(channel, "orders", names)
+    channel.queue_declare("orders", durable=True, arguments=arguments)
+    return names
+
+
+def test_a_purge_deletes_what_was_shown_although_urgent_letters_arrive(tool, channel):
+    names = letters(channel, 2 * WINDOW + 50)
+    tool(Act.DELETE)
+    for _ in range(2):
+        assert [letter.message_id for letter in tool(Act.LOOK, limit=3).done] == names[:3]
+
+    make_letters(channel, "other", ["urgent"], priority=9)
+    tool(Act.DELETE, limit=3, apply=True)
+    tool(Act.REPLAY, apply=True)
+
+    assert ids(drained(channel, "orders")) == names[3:]
+    assert ids(drained(channel, DEAD_LETTER)) == ["urgent"]
+
+
+@only("operator ours", "operator stock")
+def test_the_printed_purge_deletes_nothing_when_it_is_repeated(tool, channel, monkeypatch):
+    monkeypatch.setattr(commands, "Deployment", lambda _: None)
+    monkeypatch.setattr(commands, "broker_of", lambda _: tool.api())
+    monkeypatch.setattr(commands, "amqp_parameters", lambda *_: tool.parameters())
+
+    def run(command, *options):
+        return CliRunner().invoke(commands.dead_letter_commands, [command, tool.vhost, *options])
+
+    names = letters(channel, 5)
+    options = re.search(r"add (.*) to delete exactly these", run("purge", "--limit", "2").output)[1].split()
+
+    assert run("purge", *options).output == "2 deleted: from orders, rejected\n"
+    repeated = run("purge", *options)
+    assert (repeated.exit_code, "Nothing was deleted" in repeated.output) == (1, True)
+    shown = json.loads(run("show", "--json", "--reason", "rejected").output)["messages"]
+    assert [(one["exchange"], *one["routing_keys"]) for one in shown] == [("orders", name) for name in names[2:]]
+
+
+@pytest.mark.parametrize("kind", ["quorum", "classic"])
+def test_a_replay_pushes_nothing_out_of_a_drop_head_queue(tool, channel, kind):
+    names = letters(channel, 50, {"x-queue-type": kind, "x-max-length": 10, "x-overflow": "drop-head"})
+    for _ in range(5):
+        channel.basic_publish("", "orders", b"", pika.BasicProperties(message_id="live"))
+
+    for apply in (False, True):
+        assert tool(Act.REPLAY, apply=apply).left == {"queue orders refuses: it is full": 45}
+
+    assert ids(drained(channel, "orders")) == ["live"] * 5 + names[:5]
+    assert sorted(ids(drained(channel, DEAD_LETTER)), key=int) == names[5:]
+
+
+@pytest.mark.parametrize("kind", ["quorum", "classic"])
+def test_a_queue_with_a_ttl_needs_a_consumer_or_force(tool, channel, kind):
+    names = letters(channel, 30, {"x-queue-type": kind, "x-message-ttl": 60_000})
+    assert tool(Act.REPLAY, apply=True).left.total() == 30
+
+    with consuming(tool, "orders", prefetch=1) as received:
+        assert not tool(Act.REPLAY, limit=20, apply=True).left
+    assert not tool(Act.REPLAY, apply=True, force=True).left
+
+    assert ids(received + drained(channel, "orders")) == names
+
+
+@only("operator ours", "library stock")
+def test_nothing_expires_behind_a_stuck_consumer(tool, channel):
+    names = letters(channel, 10, {"x-message-ttl": 3000})
+    with consuming(tool, "orders", prefetch=2, acknowledges=False) as received:
+        assert tool(Act.REPLAY, apply=True).left.total() == 8
+
+    assert sorted(ids(received + drained(channel, DEAD_LETTER))) == names
+
+
+@only("library stock")
+def test_the_library_stops_at_a_limit_that_only_a_policy_sets(tool, channel):
+    names = letters(channel, 30)
+    channel.queue_delete("orders")
+    tool.brokers.api("PUT", f"policies/{tool.vhost}/short", {"pattern": "orders", "definition": {"max-length": 10}})
+    channel.queue_declare("orders", durable=True)
+
+    assert tool(Act.REPLAY, apply=True).left
+    assert set(ids(drained(channel, "orders") + drained(channel, DEAD_LETTER))) == set(names)
+
+
+@only("library stock")
+def test_the_library_deletes_nothing_that_has_overtaken_the_shown_letters(tool, channel):
+    channel.queue_declare("dead", durable=True, arguments={"x-queue-type": "classic", "x-max-priority": 9})
+    channel.basic_publish("", "dead", b"shown")
+    Sweep(tool.parameters(), "dead", Act.LOOK).run()
+    channel.basic_publish("", "dead", b"new", pika.BasicProperties(priority=9))
+
+    with pytest.raises(SelectionError, match="new messages are ahead"):
+        Sweep(tool.parameters(), "dead", Act.DELETE, limit=1).run()
+    assert ready(channel, "dead") == 2
+
+
+@only("operator ours")
+def test_a_letter_that_another_consumer_holds_is_not_replaced_by_the_next(tool, channel):
+    names = letters(channel, 5)
+    channel.basic_get(DEAD_LETTER)
+
+    assert tool(Act.DELETE, limit=2, apply=True).left == {"another consumer of the dead-letter queue has it": 1}
+    assert ids(drained(channel, DEAD_LETTER)) == names[2:]
+
+
+@only("operator ours")
+def test_looking_delivers_nothing(tool, channel):
+    letters(channel, WINDOW + 1)
+    for act in Act:
+        tool(act)
+
+    assert [method.redelivered for method, _ in drained(channel, DEAD_LETTER)] == [False] * (WINDOW + 1)
+
+
+@only("operator ours")
+def test_a_replay_reaches_one_queue_with_its_first_route_and_history(tool, channel):
+    channel.queue_declare("wait", durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"})
+    for queue in ("orders", "audit"):
+        channel.queue_declare(queue, durable=True, arguments={"x-dead-letter-exchange": DEAD_LETTER})
+        channel.queue_bind(queue, "amq.fanout")
+    channel.basic_publish("", "wait", b"", pika.BasicProperties(user_id="guest", headers={"CC": ["audit"]}))
+
+    seen = []
+    for _ in range(3):
+        await_ready(channel, "orders", 1)
+        method, properties, _ = channel.basic_get("orders")
+        seen.append((method.exchange, method.routing_key, method.redelivered, vars(properties)))
+        channel.basic_reject(method.delivery_tag, requeue=True)
+        await_ready(channel, "orders", 1)
+        channel.basic_reject(channel.basic_get("orders")[0].delivery_tag, requeue=False)
+        await_ready(channel, DEAD_LETTER, 1)
+        tool(Act.REPLAY, apply=True)
+
+    assert seen == [seen[0]] * 3
+    assert ready(channel, "audit") == 2
+
+
+@only("operator ours")
+def test_letters_of_the_library_and_of_a_shovel_get_their_route_back(tool, channel):
+    channel.queue_declare("orders", durable=True)
+    failed = {"x-failed-queue": "orders", "x-failed-exchange": "shop", "x-failed-routing-key": "paid"}
+    moved = {"x-death": [{"queue": "orders", "exchange": "shop", "routing-keys": ["paid"]}]}
+    for headers in (failed, moved, {"x-death": 1}, {"x-death": [{"queue": 1}]}):
+        channel.basic_publish(DEAD_LETTER, "", b"", pika.BasicProperties(headers=headers | {"own": 1}))
+
+    assert tool(Act.REPLAY, apply=True).left == {"it names no queue that it came from": 2}
+    found = [(method.exchange, method.routing_key, sent.headers) for method, sent in drained(channel, "orders")]
+    assert found == [("shop", "paid", {"own": 1})] * 2
+
+
+def test_a_consumer_of_any_protocol_gets_the_same_bytes_again(ours):
+    team = Team(ours, "protocols")
+    tool = Tool("operator", ours, team.name)
+
+    def delivery(client):
+        message = next(filter(None, (client.delivery() for _ in range(300))))
+        return re.sub(rb"\n(ack|message-id):T_.*", b"", message)  # STOMP numbers its deliveries
+
+    for producer, consumer in product(PARTS, ("amqp091", "amqp10", "stomp")):
+        queue = team.new_name()
+        with tool.channel() as channel, team.client(producer) as sender, team.client(consumer) as receiver:
+            channel.queue_declare(queue, durable=True)
+            channel.queue_bind(queue, "amq.topic", f"to{queue}")
+            sender.produce("amq.topic", f"to{queue}", b"body", PARTS[producer])
+            receiver.listen(queue, {})
+            first = delivery(receiver)
+            receiver.reject({}, requeue=False)
+            await_ready(channel, DEAD_LETTER, 1)
+
+            assert [letter.routing_keys for letter in tool(Act.LOOK).done] == [(f"to{queue}",)]
+            tool(Act.REPLAY, apply=True)
+            assert delivery(receiver) == first, f"from {producer} to {consumer}"
+
+
+def test_the_api_refuses_an_incomplete_request(ours):
+    with pytest.raises(urllib.error.HTTPError, match="400"):
+        ours.api("POST", "dead-letters", {"vhost": "/", "queue": DEAD_LETTER, "act": "delete", "apply": True})
