@@ -7,6 +7,7 @@ features() ->
     [{[migration_inlet], "A migrated message shows another exchange than the one to which it was published."},
      {[dead_letters_api, dead_letters_hold, dead_letters_message, dead_letters_sweep, dead_letters_target],
       "Replayed dead letters have their exchange and routing key only in headers."},
+     {[migration_shovels], "A migration's shovel can compete with returning consumers, and repeat messages while it is refused."},
      {[quorum_failover], "Queues take longer to elect a leader after a node is lost."},
      {[quorum_recovery], "A starting broker recovers its queues one at a time."},
      {[quorum_repair], "An incomplete queue or a replica that kept crashing waits until its broker restarts."},

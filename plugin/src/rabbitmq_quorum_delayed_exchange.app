@@ -9,7 +9,7 @@
              delayed_exchange_worker, held_dead_letters_api, lost_consumers_api, message_backup_api,
              message_backup_definitions, message_backup_delayed, message_backup_export, message_backup_import,
              message_backup_leases, message_backup_reader, message_backup_skipped, message_backup_stream,
-             message_backup_terms, message_backup_text, migration_inlet,
+             message_backup_terms, message_backup_text, migration_inlet, migration_shovels, migration_shovels_api,
              plugin_app, plugin_backoff, plugin_check, plugin_decimal,
              plugin_optional, plugin_parts, plugin_shapes, plugin_status_api, plugin_sweeper, quorum_compat,
              quorum_compat_consumers, quorum_compat_lease, quorum_compat_overflow, quorum_compat_priority,

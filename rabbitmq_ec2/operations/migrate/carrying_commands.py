@@ -30,7 +30,7 @@ plugins = typer.Typer(name="plugins", no_args_is_help=True, help="The federation
 
 Sheet = Annotated[Path, typer.Option("--sheet", help="The migration sheet (YAML).")]
 SHEET = Path("migration.yaml")
-POLL_SECONDS = 5.0
+POLL_SECONDS = 2.0
 
 
 def command(group: typer.Typer, name: str | None = None) -> Callable[[Callable[P, None]], Callable[P, None]]:
@@ -89,7 +89,11 @@ def shovel_on(
     If interrupted, the shovels keep running at low consumer priority. Run it again to resume. Exit code 1 with --once:
     they are still needed.
     """
-    emptying, said = Emptying(*open_sheet(sheet)), ""
+    migration, sides = open_sheet(sheet)
+    keep_plan(migration, sides)
+
+    emptying = Emptying(migration, sides)
+    said = ""
     while True:
         state = emptying.look_after()
         if (words := _described(state)) != said:
@@ -120,8 +124,11 @@ def shovel_off(
 
 def _described(state: State) -> str:
     waiting = ", ".join(f"{count} in {queue}" for (_, queue), count in sorted(state.waiting.items())[:10])
-    stopped = "".join(f"; stopped {shovel.name}: an application consumes that queue" for shovel in state.stopped)
-    return (
+    summary = (
         f"{len(state.running)} shovels; source backlog: {waiting or 'none'}; delayed messages may arrive until "
-        f"{state.until:%Y-%m-%d %H:%M} UTC{stopped}"
+        f"{state.until:%Y-%m-%d %H:%M} UTC"
     )
+    if state.needed_by:
+        summary += f"; still connected to the source: {', '.join(state.needed_by[:10])}"
+
+    return "\n".join([summary, *(f"stopped shovel {shovel.name}" for shovel in state.stopped), *state.obstacles])

@@ -1,14 +1,10 @@
 """`python -m operations migrate ...`"""
 
-import sys
-from collections.abc import Sequence
 from dataclasses import asdict
-from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.prompt import Confirm
 
 from rabbitmq_ec2.operations.cli import Json, Yes, console, progress_to, show
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
@@ -25,21 +21,12 @@ from rabbitmq_ec2.operations.migrate.carrying_commands import (
 from rabbitmq_ec2.operations.migrate.case import read_case
 from rabbitmq_ec2.operations.migrate.checks import CHECKS
 from rabbitmq_ec2.operations.migrate.draft import Draft
-from rabbitmq_ec2.operations.migrate.emptying import Emptying
-from rabbitmq_ec2.operations.migrate.federation import Federation
-from rabbitmq_ec2.operations.migrate.ledger import WAVE, Ledger
-from rabbitmq_ec2.operations.migrate.leftovers import leftovers
-from rabbitmq_ec2.operations.migrate.live import Screen
-from rabbitmq_ec2.operations.migrate.migration_file import Cluster, Migration, input_files, schema_text
+from rabbitmq_ec2.operations.migrate.migration_file import Cluster, input_files, schema_text
 from rabbitmq_ec2.operations.migrate.plan_report import as_csv, as_page, as_table, check_before
-from rabbitmq_ec2.operations.migrate.planning import current_plan, keep_plan
-from rabbitmq_ec2.operations.migrate.progress import missing
+from rabbitmq_ec2.operations.migrate.planning import current_plan
 from rabbitmq_ec2.operations.migrate.reach import reachable
-from rabbitmq_ec2.operations.migrate.run import Move, patiently
-from rabbitmq_ec2.operations.migrate.sides import Sides, open_side
-from rabbitmq_ec2.operations.migrate.status import status as status_of
-from rabbitmq_ec2.operations.migrate.view import look
-from rabbitmq_ec2.operations.migrate.waves import Wave
+from rabbitmq_ec2.operations.migrate.sides import open_side
+from rabbitmq_ec2.operations.migrate.wave_commands import abort, back, run, status, verify
 from rabbitmq_ec2.terminal import Text
 
 migrate_commands = typer.Typer(
@@ -54,11 +41,6 @@ _VERDICTS = {
     "unknown": ("go, if people can answer what is unknown", ExitCode.UNKNOWN),
     "note": ("go", ExitCode.OK),
 }
-
-Absent = Annotated[
-    list[str] | None,
-    typer.Option("--absent", help="A migrated service that connects only intermittently. Repeatable."),
-]
 
 
 @command(migrate_commands)
@@ -90,8 +72,8 @@ def init(
         remedy = "Give --source-env, or all of --management, --amqp, --user and --password-file."
         raise OperationError("the source is not named", remedy, ExitCode.BAD_INPUT)
     draft = Draft(open_side("source", Cluster(**source)))
-    with console.status("Observing") as status:
-        draft.watch(minutes * 60, lambda text: status.update(Text(text)))
+    with console.status("Observing") as spinner:
+        draft.watch(minutes * 60, lambda text: spinner.update(Text(text)))
     _write(sheet, draft.sheet(source, {"environment": target_env}))
     console.print(f"{sheet}: {len(draft.services)} services. Ask their owners to complete each TODO")
 
@@ -175,102 +157,8 @@ def plan(
         _write(html, as_page(found, *names))
 
 
-@command(migrate_commands)
-def run(
-    sheet: Sheet = SHEET,
-    absent: Absent = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Continue to the next wave without asking.")] = False,
-) -> None:
-    """Announce each wave and wait until its services are on the target. Run it again to resume."""
-    migration, sides = open_sheet(sheet)
-    federation = Federation(migration, sides, progress_to(False))
-    if federation.troubles() or not federation.left():
-        raise OperationError("not every federation link runs", "`migrate federate on` starts them.", ExitCode.REFUSED)
-    keep_plan(migration, sides)
-    plan = current_plan(migration, sides)
-    source, target = look(sides.source), look(sides.target)
-    remaining = [wave for wave in plan if missing(wave, "target", source, target, absent or ())]
-    console.print(f"{len(plan) - len(remaining)} of {len(plan)} waves are on the target")
-    for position, wave in enumerate(remaining, 1):
-        _announce(wave, f"move to {sides.target.amqp}")
-        with Screen(console) as screen:
-            settle = migration.settle_seconds
-            move = Move(sides, wave, "target", federation, settle_seconds=settle, absent=absent or ())
-            dead = move.watch(screen)
-        patiently(partial(Ledger(sides.target).note, WAVE.format(wave.number)))
-        console.print(f"wave {wave.number} has arrived")
-        # What was published before the links ran is in the old queues only, and must not wait for the last wave.
-        patiently(Emptying(migration, sides).look_after)
-        if dead:
-            remedy = "Inspect them (`dead-letters show`). `migrate run` resumes, `migrate back` rolls the wave back."
-            raise OperationError(f"{dead} dead letters came to the target meanwhile", remedy, ExitCode.NOT_READY)
-        if position < len(remaining) and not yes:
-            _gate(f"Continue with wave {remaining[position].number}?")
-    console.print("all services are on the target. Next: `migrate shovel on`, then `migrate federate off`")
-
-
-@command(migrate_commands)
-def status(sheet: Sheet = SHEET, absent: Absent = None, as_json: Json = False) -> None:
-    """Show waves, federation links, shovels and queue backlogs. Read-only."""
-    migration, sides = open_sheet(sheet)
-    federation = Federation(migration, sides, progress_to(as_json))
-    found = status_of(sides, current_plan(migration, sides), federation, absent or ())
-    show(asdict(found), as_json, found.lines())
-
-
-@command(migrate_commands)
-def back(  # `battery` is the released name
-    battery: Annotated[int, typer.Argument(min=1, metavar="WAVE", help="Its number in `migrate plan`.")],
-    sheet: Sheet = SHEET,
-    absent: Absent = None,
-) -> None:
-    """Roll one wave back to the source, with its messages. Other waves are not affected."""
-    migration, sides = open_sheet(sheet)
-    chosen = [wave for wave in current_plan(migration, sides) if wave.number == battery]
-    if not chosen:
-        raise OperationError(f"there is no wave {battery}", "`migrate plan` has their numbers.", ExitCode.BAD_INPUT)
-    _return(migration, sides, chosen, absent or [])
-    console.print(
-        f"safe: wave {battery} works on the source as before. What the target gets for it follows by shovel, until "
-        "`migrate run` moves it again"
-    )
-
-
-@command(migrate_commands)
-def abort(sheet: Sheet = SHEET, absent: Absent = None) -> None:
-    """Roll back all waves, the last one first, then remove links and shovels. No message is deleted."""
-    migration, sides = open_sheet(sheet)
-    source, target = look(sides.source), look(sides.target)
-    moved = [wave for wave in current_plan(migration, sides) if missing(wave, "source", source, target, absent or ())]
-    _return(migration, sides, moved[::-1], absent or [])
-    Federation(migration, sides, progress_to(False)).off()
-    left = Emptying(migration, sides).return_all(progress_to(False))
-    Ledger(sides.target).close()
-    console.print(
-        "safe: every service works on the source as before the migration; no link, shovel or user of it is left"
-    )
-    if left:
-        console.print(
-            f"{left} copies wait on the target, in queues that nobody has consumed there; their originals never left "
-            "the source. They stay: the next migration delivers them as duplicates, unless somebody purges them before"
-        )
-
-
-@command(migrate_commands)
-def verify(sheet: Sheet = SHEET, absent: Absent = None, as_json: Json = False) -> None:
-    """Check for leftover services, messages, links, shovels, dead letters and users. Exit code 1: there are some."""
-    migration, sides = open_sheet(sheet)
-    federation = Federation(migration, sides, progress_to(as_json))
-    left = leftovers(migration, sides, current_plan(migration, sides), federation, absent or ())
-    if not left:
-        Ledger(sides.target).close()
-    show(
-        {"left": left},
-        as_json,
-        [f"left     {item}" for item in left] or ["done: nothing is left on the source, nor of the migration"],
-    )
-    if left:
-        raise typer.Exit(ExitCode.NOT_READY)
+for wave_command in (run, status, back, abort, verify):
+    command(migrate_commands)(wave_command)
 
 
 @migrate_commands.command()
@@ -285,32 +173,3 @@ def _write(file: Path, text: str) -> None:
     except OSError as error:
         remedy = "Check the path and its permissions."
         raise OperationError(f"{file} cannot be written: {error.strerror}", remedy, ExitCode.BAD_INPUT) from error
-
-
-def _return(migration: Migration, sides: Sides, chosen: Sequence[Wave], absent: list[str]) -> None:
-    federation = Federation(migration, sides, progress_to(False))
-    for wave in chosen:
-        _announce(wave, "return to the source")
-        with Screen(console) as screen:
-            settle = migration.settle_seconds
-            Move(sides, wave, "source", federation, settle_seconds=settle, absent=absent).watch(screen)
-        patiently(partial(Ledger(sides.target).strike, WAVE.format(wave.number)))
-        console.print(f"wave {wave.number} is back")
-
-
-def _announce(wave: Wave, what: str) -> None:
-    console.print(f"\nWave {wave.number}: these {what}", soft_wrap=True)
-    for name, service in wave.services.items():
-        console.print(f"  {name} ({service.role}, risk {service.risk}): {service.owner}", soft_wrap=True)
-
-
-def _gate(question: str) -> None:
-    if not sys.stdin.isatty():
-        raise OperationError(
-            "there is no terminal to ask on",
-            "Run it in one, or with --yes. What has moved stays moved.",
-            ExitCode.REFUSED,
-        )
-    if not Confirm.ask(question, console=console, default=True):
-        console.print("stopped here. `migrate run` resumes; `migrate back N` and `migrate abort` roll back")
-        raise typer.Exit(ExitCode.NOT_READY)

@@ -1,15 +1,20 @@
 """What is left on the source, and of the migration itself. The migration is complete when nothing is."""
 
+import time
 from collections.abc import Collection
 from datetime import UTC, datetime, timedelta
 
 from rabbitmq_ec2.cluster.errors import Rejected, ServerError
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.migrate.delivery_limits import POLICY, DeliveryLimits, fixed_limit
 from rabbitmq_ec2.operations.migrate.federation import Federation
+from rabbitmq_ec2.operations.migrate.inlets import Inlets
 from rabbitmq_ec2.operations.migrate.ledger import Ledger
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
 from rabbitmq_ec2.operations.migrate.plugins import temporary
 from rabbitmq_ec2.operations.migrate.progress import missing, strangers
+from rabbitmq_ec2.operations.migrate.queue_state import LINK_QUEUE
 from rabbitmq_ec2.operations.migrate.shovels import Shovels
 from rabbitmq_ec2.operations.migrate.sides import PREFIX, Side, Sides
 from rabbitmq_ec2.operations.migrate.view import Place, View, look
@@ -18,30 +23,85 @@ from rabbitmq_ec2.operations.migrate.waves import Wave
 SHOVELS = "shovels"
 """The ledger entry for the time at which shovels began to empty the source's queues."""
 
+RECOUNT_SECONDS = 6.0
+"""A quorum queue publishes its length every 5 s (`quorum_tick_interval`)."""
+
 
 def full_queues(
     side: Side, view: View, places: Collection[Place] | None = None, unchecked: list[str] | None = None
 ) -> dict[Place, int]:
     """The queues that hold messages, with their counts. Unreadable queues go to `unchecked`, or raise without it.
 
-    Statistics are seconds old, and 0 just after a leader change, so an empty queue without consumers is also peeked at.
-    No other is: before RabbitMQ 4.3, peeks count toward the delivery limit (`return_one`, rabbit_fifo.erl).
-    A stream refuses a peek, so its count stands.
+    Statistics are seconds old, and 0 just after a leader change, so a queue that looks empty is also peeked at, or else
+    counted again. Streams are left out, because they never become empty.
     """
-    found: dict[Place, int] = {}
-    for place, count in view.messages.items():
-        if place[1].startswith("federation: ") or (places is not None and place not in places):
-            continue
-        # A delay queue has an internal consumer that the API does not list, and it must stay the only one.
-        is_consumed = view.consumers.get(place) or place[1].startswith(DELAYED)
+    chosen = [place for place in view.messages if place not in view.streams and (places is None or place in places)]
+    found = {place: view.messages[place] for place in chosen if view.messages[place]}
+    doubtful = [place for place in chosen if place not in found]
+    errors: dict[Place, str] = {}
+
+    for place, count in _recount(side, [place for place in doubtful if not _allows_peek(view, place)]).items():
+        if count is None:
+            errors[place] = "it reports no length"
+        elif count:
+            found[place] = count
+
+    for place in doubtful:
         try:
-            if count or (not is_consumed and place not in view.streams and side.broker.peek(*place)):
-                found[place] = max(count, 1)
+            if _allows_peek(view, place) and side.broker.peek(*place):
+                found[place] = 1
         except (Rejected, ServerError) as error:
-            if unchecked is None:
-                raise
-            unchecked.append(f"queue {place[1]} ({place[0]}) looks empty, but cannot be read: {error}")
+            if "HTTP 404" not in str(error):  # it has expired meanwhile
+                errors[place] = str(error)
+
+    texts = [f"queue {name} ({vhost}) looks empty, but cannot be read: {why}" for (vhost, name), why in errors.items()]
+    if unchecked is not None:
+        unchecked += texts
+    elif texts:
+        raise OperationError(texts[0], f"Repair it on the {side.name}, and run this again.", ExitCode.NOT_READY)
     return found
+
+
+def _allows_peek(view: View, place: Place) -> bool:
+    """Whether a peek is conclusive and harmless. Before RabbitMQ 4.3, it counts toward the delivery limit."""
+    queue = view.queues[place]
+    # A delay queue has an internal consumer that the API does not list, and it must stay the only one.
+    is_consumed = place in view.consumers or place in view.relayed or queue.name.startswith((DELAYED, LINK_QUEUE))
+    refuses = queue.is_temporary or queue.arguments.get("x-single-active-consumer")
+    return not (is_consumed or refuses) and fixed_limit(queue) is None
+
+
+def _recount(side: Side, places: Collection[Place]) -> dict[Place, int | None]:
+    """The lengths as the queues report them, bypassing the statistics. None for a queue that is unavailable."""
+    if not places:
+        return {}
+
+    time.sleep(RECOUNT_SECONDS)
+    path = "queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,state,messages"
+    counts: dict[Place, int | None] = {}
+    for item in side.broker.get(path, list):
+        is_available = item.get("state") not in ("down", "minority", "crashed", "stopped")
+        counts[item["vhost"], item["name"]] = item.get("messages") if is_available else None
+    return {place: counts[place] for place in places if place in counts}
+
+
+def kept_streams(migration: Migration, side: Side) -> list[str]:
+    """Describe the streams whose history stays on this side."""
+    view = look(side)
+    return [
+        f"stream {name} ({vhost}) keeps its messages on the {side.name}, because a stream's history does not move"
+        for vhost, name in sorted(view.streams)
+        if vhost in migration.vhosts()
+    ]
+
+
+def lifted_limits(sides: Sides) -> list[str]:
+    """Describe the delivery limits that are lifted for shovels."""
+    return [
+        f"policy {POLICY}{queue} in {vhost} lifts that queue's delivery limit on the {side.name}"
+        for side in (sides.source, sides.target)
+        for vhost, queue in DeliveryLimits(side).lifted()
+    ]
 
 
 def dead_letters(target: View) -> dict[str, int]:
@@ -88,6 +148,8 @@ def leftovers(
     left += federation.left()
     left += [f"shovel {PREFIX}{shovel.name}" for shovel in shovels.there()]
     left += [f"user {PREFIX}{name} on the source" for name in shovels.users()]
+    left += [f"{name} on the target" for name in Inlets(sides).leftovers()]
+    left += lifted_limits(sides)
     if sides.target.deployment and (lent := temporary(sides.target) & sides.target.plugins()):
         left.append(f"plugins of the migration on the target: {', '.join(sorted(lent))} (`migrate plugins off`)")
     return left

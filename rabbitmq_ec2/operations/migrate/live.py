@@ -16,6 +16,7 @@ class Screen:
 
     def __init__(self, console: Console) -> None:
         self._console, self._said = console, ""
+        self._obstacles: set[str] = set()
         self._live = Live(console=console, auto_refresh=False) if console.is_terminal else None
 
     def __enter__(self) -> "Screen":
@@ -36,10 +37,17 @@ class Screen:
         more = f" and {len(moment.missing) - NAMED} more" if len(moment.missing) > NAMED else ""
         state = moment.trouble or (f"not there yet: {', '.join(first)}{more}" if first else "")
         state = state or "; ".join(f"link down: {link}" for link in moment.links)
+        if moment.unfinished and not state:
+            state = f"waiting for the messages of {', '.join(moment.unfinished[:NAMED])}"
         state = state or ("the backlog on the target grows" if moment.grows else "all have arrived")
         if state != self._said:
             self._console.print(f"wave {moment.battery.number}: {state}", markup=False, soft_wrap=True)
             self._said = state
+
+        for obstacle in moment.obstacles:
+            if obstacle not in self._obstacles:
+                self._console.print(obstacle, markup=False, soft_wrap=True)
+                self._obstacles.add(obstacle)
 
 
 def facts(moment: Moment) -> list[str]:
@@ -49,14 +57,14 @@ def facts(moment: Moment) -> list[str]:
     grows = ", and it grows on the target" if moment.grows else ""
     backlog = ", ".join(f"{side} {count}" for side, count in moment.backlog.items())
     rates = ", ".join(f"{side} {rate:.0f}/s" for side, rate in moment.rates.items()) or "not known yet"
-    links = "; ".join(moment.links) or "all run"
     return [
         f"Published         {rates}",
         f"Backlog           {backlog} in this wave's queues{grows}",
         f"Consumers left    {moment.consumers_on_source} on the source",
-        f"Links             {links}",
-        f"Shovels           {', '.join(shovel.name for shovel in moment.shovels) or 'none'}",
+        *(f"Link down         {link}" for link in moment.links),
+        f"Shovels           {len(moment.shovels)}",
         f"Dead letters      {moment.dead_letters} on the target",
+        *(f"Waiting           {obstacle}" for obstacle in moment.obstacles),
     ]
 
 

@@ -72,8 +72,8 @@ class Service(Section):
     )
     idempotent: bool = Field(
         default=False,
-        description="Whether it handles duplicate messages safely. A migration delivers many duplicates "
-        "(docs/messaging.md).",
+        description="Whether it handles duplicate messages safely. Federation delivers many, and a shovel that is "
+        "interrupted delivers a few (docs/messaging.md).",
     )
     user: str | None = Field(default=None, description="The RabbitMQ user of its connections, if it is its own.")
     connection: str | None = Field(
@@ -115,6 +115,11 @@ class Migration(Section):
         le=600,
         description="Seconds that a wave must stay connected to count as migrated. Set it above the time that a "
         "service takes to restart.",
+    )
+    shovel_despite_limit: Annotated[tuple[str, ...], AsTuple] = Field(
+        default=(),
+        description="Quorum queues that get a shovel although their `x-delivery-limit` argument can drop messages that "
+        "the other cluster refuses (docs/migration.md).",
     )
     services: dict[str, Service] = Field(
         min_length=1,
@@ -201,10 +206,8 @@ def _a_service_does_something(migration: Migration) -> Iterator[Violation]:
             values = getattr(service, field)
             for index, value in enumerate(values):
                 if not value or value in values[:index]:
-                    reason = "given twice" if value else "the default exchange has no name, and cannot be federated"
-                    remedy = (
-                        "Keep one." if value else "Name an exchange; `migrate preflight` says what is fed without one."
-                    )
+                    reason = "given twice" if value else "the name is empty"
+                    remedy = "Keep one." if value else "Write amq.default for the default exchange."
                     yield Violation((*path, field, index), reason, remedy)
 
 

@@ -30,7 +30,8 @@ class Progress:
 
 def progress(name: str, service: Service, source: View, target: View) -> Progress:
     """Count a service's clients on both clusters, and find its queues without a consumer."""
-    places = [(service.vhost, queue) for queue in service.consumes]
+    # A server-named queue has another name after each connection.
+    places = [(service.vhost, queue) for queue in service.consumes if not queue.startswith("amq.gen-")]
     unconsumed = {
         side: [queue for vhost, queue in places if not view.consumers.get((vhost, queue))]
         for side, view in (("source", source), ("target", target))

@@ -4,23 +4,29 @@ It never touches an application. What it does by itself is carry messages to whe
 at any moment: what has moved is read from the clusters when it runs again.
 """
 
+import threading
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.operations.errors import OperationError
+from rabbitmq_ec2.operations.migrate.directions import Intent, queues_of
 from rabbitmq_ec2.operations.migrate.federation import Federation
+from rabbitmq_ec2.operations.migrate.following import Follower, Outcome
 from rabbitmq_ec2.operations.migrate.leftovers import dead_letters
+from rabbitmq_ec2.operations.migrate.migration_file import Migration
+from rabbitmq_ec2.operations.migrate.obstacles import described
 from rabbitmq_ec2.operations.migrate.progress import missing, waiting
-from rabbitmq_ec2.operations.migrate.shovels import Shovel, Shovels
+from rabbitmq_ec2.operations.migrate.shovels import PREFETCH, Shovel
 from rabbitmq_ec2.operations.migrate.sides import Sides
-from rabbitmq_ec2.operations.migrate.view import View, look
+from rabbitmq_ec2.operations.migrate.view import Place, View, look
 from rabbitmq_ec2.operations.migrate.waves import Wave
 
-POLL_SECONDS = 2.0
+POLL_SECONDS = 1.0
 
 COMPARE_SECONDS = 10.0
 """Rates and growth are seen over so long."""
@@ -30,6 +36,9 @@ CAUGHT_UP = 1000
 
 PATIENCE_SECONDS = 120.0
 """For a cluster that loses a node, and may not do what it is asked for a while."""
+
+STATISTICS_SECONDS = 11.0
+"""A quorum queue's length is published every 5 s, and collected every 5 s."""
 
 Towards = Literal["target", "source"]
 
@@ -56,11 +65,16 @@ class Moment:
     """Whether the backlog on the target does."""
     trouble: str = ""
     """A cluster that does not answer at the moment."""
+    obstacles: Sequence[str] = ()
+    """Why messages do not reach their consumers, in any wave."""
+    unfinished: Sequence[str] = ()
+    """The queues whose messages this wave still waits for."""
 
     @property
     def is_good(self) -> bool:
         """Whether nothing is in the way of the next wave. The way back needs no link."""
-        return not (self.missing or self.trouble or (self.towards == "target" and (self.links or self.grows)))
+        falls_behind = self.towards == "target" and (self.links or self.grows)
+        return not (self.missing or self.trouble or self.unfinished or falls_behind)
 
 
 def patiently(work: Callable[[], object]) -> None:
@@ -76,6 +90,31 @@ def patiently(work: Callable[[], object]) -> None:
         time.sleep(POLL_SECONDS)
 
 
+def forward_intent(migration: Migration, absent: Collection[str], arriving: Collection[Place] = ()) -> Intent:
+    """The `absent` services have moved, so their messages follow although they have no consumer."""
+    return Intent(unconsumed=dict.fromkeys(queues_of(migration, absent), "forward"), arriving=arriving)
+
+
+@contextmanager
+def following_meanwhile(migration: Migration, sides: Sides, intent: Intent) -> Iterator[None]:
+    """Keep messages following their consumers while the caller waits for a person. It must not use `sides` itself."""
+    follower = Follower(migration, sides)
+    done = threading.Event()
+
+    def follow() -> None:
+        while not done.wait(POLL_SECONDS):
+            with suppress(Unreachable):  # the next wave shows it
+                follower.follow(look(sides.source), look(sides.target), intent)
+
+    thread = threading.Thread(target=follow, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+
+
 class Move:
     """One wave's way to one side."""
 
@@ -86,22 +125,30 @@ class Move:
         towards: Towards,
         federation: Federation,
         *,
-        settle_seconds: float,
+        migration: Migration,
         absent: Collection[str] = (),
     ) -> None:
-        self._settle_seconds = settle_seconds
+        self._settle_seconds = migration.settle_seconds
         self._sides, self._wave, self._towards = sides, battery, towards
         self._federation, self._absent = federation, absent
-        self._shovels = Shovels(sides)
+        self._follower = Follower(migration, sides)
+        if towards == "target":
+            self._intent = forward_intent(migration, absent, arriving=battery.queues())
+        else:
+            # What the wave has published on the target may be for consumers that never left the source.
+            self._intent = Intent(dict.fromkeys(battery.queues(), "back"), returning={*battery.queues(), *battery.fed})
+        self._back_since: float | None = None
+        self._acknowledged: dict[Place, int] = {}
+        """The counts of the target's queues once only shovels consumed them."""
         self._seen: deque[tuple[float, Mapping[str, int], int]] = deque()
         """Time, messages that the exchanges took by side, and the target's backlog; of the last COMPARE_SECONDS."""
 
-    def watch(self, show: Callable[[Moment], None]) -> int:
+    def watch(self, show: Callable[[Moment], None], *, awaits_messages: bool = True) -> int:
         """Until all of it has arrived. Returns the dead letters that came to the target meanwhile."""
         good_since: float | None = None
         at_first: int | None = None
         while True:
-            moment = self._moment()
+            moment = self._moment() if awaits_messages else replace(self._moment(), unfinished=())
             show(moment)
             if not moment.trouble and at_first is None:
                 at_first = moment.dead_letters
@@ -117,42 +164,56 @@ class Move:
         """A cluster that loses a node may not answer for a while. That is shown, and no reason to end."""
         try:
             source, target = look(self._sides.source), look(self._sides.target)
-            self._carry(source, target)
+            outcome = self._follower.follow(source, target, self._intent)
+            away = missing(self._wave, self._towards, source, target, self._absent)
+            unfinished = self._stuck(outcome) if self._towards == "target" else self._unreturned(target, bool(away))
+
             backlog = {"source": waiting(self._wave, source), "target": waiting(self._wave, target)}
             incoming = {"source": sum(source.incoming.values()), "target": sum(target.incoming.values())}
             rates, grows = self._compare(incoming, backlog["target"])
             return Moment(
                 self._wave,
                 self._towards,
-                missing(self._wave, self._towards, source, target, self._absent),
+                away,
                 consumers_on_source=sum(map(len, source.consumers.values())),
                 backlog=backlog,
                 rates=rates,
                 links=self._federation.troubles(),
-                shovels=self._shovels.there(),
+                shovels=outcome.shovels,
                 dead_letters=sum(dead_letters(target).values()),
                 grows=grows,
+                obstacles=described(outcome.obstacles),
+                unfinished=[queue for _, queue in unfinished],
             )
         except (Unreachable, OperationError) as error:  # the latter when a node comes back without its plugins
             words = " ".join(str(error).split())
             return Moment(self._wave, self._towards, {}, 0, {}, {}, [], [], 0, trouble=words)
 
-    def _carry(self, source: View, target: View) -> None:
-        """Services on the way back are followed by what waits for them on the target; also by what they themselves have
-        published there, for consumers that never left. The other way, federation has brought copies."""
-        for _ in self._shovels.stop_competing(source, target):
-            pass
-        places = {*self._wave.queues(), *self._wave.fed}
-        opposite, left = ("back", source) if self._towards == "target" else ("forward", target)
-        for shovel in self._shovels.there():
-            if shovel.direction == opposite and shovel.place in places and not left.consumers.get(shovel.place):
-                self._shovels.stop(shovel)
-        if self._towards == "target":
-            return
-        taken = {shovel.place for shovel in self._shovels.there()}
-        for place in sorted(places - taken):
-            if source.consumers.get(place) and not target.consumers.get(place):
-                self._shovels.start(Shovel(*place, "back"), source, target)
+    def _stuck(self, outcome: Outcome) -> list[Place]:
+        """The wave's queues whose shovel does not work."""
+        stuck = {shovel.place for shovel, obstacle in outcome.obstacles.items() if not obstacle.is_back_pressure}
+        return sorted(stuck.intersection(self._wave.queues()))
+
+    def _unreturned(self, target: View, is_away: bool) -> list[Place]:
+        """The wave's queues that have a backlog on the target, or whose counts are too old to tell."""
+        places = [place for place in self._wave.queues() if place in target.queues and target.queues[place].is_movable]
+        now = time.monotonic()
+        if is_away or self._back_since is None:
+            self._back_since = now
+            self._acknowledged.clear()
+        if now - self._back_since < STATISTICS_SECONDS:
+            return places
+
+        return [place for place in places if not self._has_returned(target, place)]
+
+    def _has_returned(self, target: View, place: Place) -> bool:
+        queue = target.queues[place]
+        if not target.messages[place]:
+            return queue.has_statistics
+
+        # With publishers on the target, a queue may never be empty. Its shovel must then keep up with them.
+        at_first = self._acknowledged.setdefault(place, queue.acknowledged)
+        return target.messages[place] < PREFETCH <= queue.acknowledged - at_first
 
     def _compare(self, incoming: Mapping[str, int], backlog: int) -> tuple[dict[str, float], bool]:
         now = time.monotonic()

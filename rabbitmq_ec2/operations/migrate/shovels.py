@@ -8,21 +8,26 @@ and consumes with the lowest priority: should one appear, it gets the messages, 
 """
 
 import re
-from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 from rabbitmq_ec2.cluster.broker import quoted
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.federation import demand_plugin
+from rabbitmq_ec2.operations.migrate.inlets import Inlets
 from rabbitmq_ec2.operations.migrate.sides import PREFIX, Sides, remove
-from rabbitmq_ec2.operations.migrate.view import Place, View
+from rabbitmq_ec2.operations.migrate.view import SHOVEL_PRIORITY, Place, View
 
 PLUGIN = "rabbitmq_shovel"
-PREFETCH = 1000
 RECONNECT_SECONDS = 2
-LAST = {"x-priority": -1000}
-"""Consumers of a higher priority are served first, while they have room (rabbitmq.com/docs/consumer-priority)."""
+
+PREFETCH = 100
+"""Unconfirmed messages of one shovel, which is the most that an interruption can duplicate."""
+
+PAUSES = "x-migration-pauses"
+"""A consumer argument that the target's plugin reads (plugin/src/migration_shovels.erl)."""
+
+T = TypeVar("T")
 
 Direction = Literal["forward", "back"]
 """forward: from source to target."""
@@ -46,55 +51,77 @@ class Shovel:
         """Of the shovel; the user that it has on the source is called so, too, with the virtual host."""
         return f"{self.direction} {self.queue}"
 
+    def ends(self, source: T, target: T) -> tuple[T, T]:
+        """The side that it empties, and the side that it fills."""
+        return (source, target) if self.direction == "forward" else (target, source)
+
+
+@dataclass(frozen=True)
+class Options:
+    """How a shovel behaves while no command watches it."""
+
+    pauses: bool = False
+    """It leaves the source's queue while the target's has no consumer, so that consumers can return at any time."""
+    reconnects: bool = True
+    """Each reconnection counts toward the delivery limit of the messages that it held."""
+
 
 class Shovels:
     """The shovels of one migration. Each method can be repeated."""
 
     def __init__(self, sides: Sides) -> None:
         self._source, self._target = sides.source, sides.target
+        self._inlets = Inlets(sides)
 
     def there(self) -> list[Shovel]:
         """Those that exist."""
         return sorted(map(_shovel, self._target.ours("parameters", "shovel")))
 
-    def start(self, shovel: Shovel, source: View, target: View) -> None:
+    def options(self) -> dict[Shovel, Options | None]:
+        """Those that exist. None marks one of release 0.8 or earlier, which replaces routing keys."""
+        return {_shovel(item): _options(item["value"]) for item in self._target.ours("parameters", "shovel")}
+
+    def is_intact(self, shovel: Shovel) -> bool:
+        """Whether its user and its way into the destination queue still exist."""
+        return _user(shovel) in self.users() and self._inlets.is_open(shovel.place, shovel.direction)
+
+    def start(self, shovel: Shovel, source: View, target: View, options: Options | None = None) -> None:
         """Begin to carry. Raises OperationError where an application consumes on the side that is emptied."""
         demand_plugin(self._target, PLUGIN)
-        emptied, filled = (source, target) if shovel.direction == "forward" else (target, source)
+        emptied, filled = shovel.ends(source, target)
         if consumers := emptied.consumers.get(shovel.place):
             raise _refused(shovel, f"{consumers[0].name} consumes it there, and would lose messages to the shovel")
         if shovel.place not in filled.messages:  # a shovel to nowhere has every message confirmed, and gone
             raise _refused(shovel, "the other cluster has no such queue")
         if any(other.place == shovel.place and other != shovel for other in self.there()):
             raise _refused(shovel, "another shovel runs the other way, so messages would loop")
-        self.create(shovel)
+        self.create(shovel, options)
 
-    def create(self, shovel: Shovel) -> None:
+    def create(self, shovel: Shovel, options: Options | None = None) -> None:
         """Make it, whoever consumes."""
-        path = f"parameters/shovel/{quoted(shovel.vhost)}/{quoted(PREFIX + shovel.name)}"
-        user = f"{shovel.vhost} {shovel.name}"
-        if not (self._target.broker.has(path) and user in self._source.users()):
-            self._target.broker.change("PUT", path, {"value": self._definition(shovel, user)})
+        if not self._target.broker.has(_path(shovel)):
+            self._target.broker.change("PUT", _path(shovel), {"value": self._definition(shovel, options or Options())})
 
     def stop(self, shovel: Shovel) -> None:
         """End it. What it had not confirmed is in its queue again."""
-        remove(self._target.broker, f"parameters/shovel/{quoted(shovel.vhost)}/{quoted(PREFIX + shovel.name)}")
-        self._source.dismiss(f"{shovel.vhost} {shovel.name}")
+        remove(self._target.broker, _path(shovel))
+        self._source.dismiss(_user(shovel))
+        self._inlets.close(shovel.place, shovel.direction)
 
-    def stop_competing(self, source: View, target: View) -> Iterator[Shovel]:
-        """End those whose queue an application consumes again, and say which."""
-        for shovel in self.there():
-            emptied = source if shovel.direction == "forward" else target
-            if emptied.consumers.get(shovel.place):
-                self.stop(shovel)
-                yield shovel
+    def failures(self) -> dict[Shovel, str]:
+        """Why shovels do not run. Empty if the target has neither our plugin nor rabbitmq_shovel_management."""
+        broker = self._target.broker
+        listed = broker.optional_list("migration-shovels") or broker.optional_list("shovels")
+        return {
+            _shovel(item): " ".join(str(item["reason"]).split())[:200]
+            for item in listed
+            if item["name"].startswith(PREFIX) and item.get("reason")
+        }
 
     def reason(self, shovel: Shovel) -> str:
         """What the target says of one that does not run, in brackets; nothing where it lacks the plugin for that."""
-        for item in self._target.broker.optional_list("shovels"):
-            if (item["vhost"], item["name"]) == (shovel.vhost, PREFIX + shovel.name):
-                return f" ({' '.join(str(item.get('reason') or item.get('state')).split())[:200]})"
-        return ""
+        failure = self.failures().get(shovel)
+        return f" ({failure})" if failure else ""
 
     def users(self) -> list[str]:
         """Users on the source that shovels have, or had."""
@@ -102,31 +129,47 @@ class Shovels:
 
     def dismiss_idle_users(self) -> None:
         """A call that was killed between a shovel's user and the shovel leaves the user."""
-        needed = {f"{shovel.vhost} {shovel.name}" for shovel in self.there()}
-        for name in set(self.users()) - needed:
+        shovels = self.there()
+        for name in set(self.users()) - set(map(_user, shovels)):
             self._source.dismiss(name)
+        self._inlets.close_unused((shovel.place, shovel.direction) for shovel in shovels)
 
-    def _definition(self, shovel: Shovel, name: str) -> dict[str, Any]:
-        local = f"amqp:///{quoted(shovel.vhost)}"
+    def _definition(self, shovel: Shovel, options: Options) -> dict[str, Any]:
+        inlet = self._inlets.open(shovel.place, shovel.direction)
         if shovel.direction == "forward":
-            user = self._source.admit(name, shovel.vhost, read=f"^{re.escape(shovel.queue)}$")
-            source, target = self._source.uri(user, shovel.vhost), local
+            user = self._source.admit(_user(shovel), shovel.vhost, read=f"^{re.escape(shovel.queue)}$")
         else:
             # Messages may name the user that published them. Only an impersonator may say another's name.
-            user = self._source.admit(name, shovel.vhost, write=r"^amq\.default$", tags="impersonator")
-            source, target = local, self._source.uri(user, shovel.vhost)
+            user = self._source.admit(_user(shovel), shovel.vhost, write=inlet.write, tags="impersonator")
+
+        emptied, filled = shovel.ends(self._source.uri(user, shovel.vhost), inlet.local_uri)
         return {
             "src-protocol": "amqp091",
-            "src-uri": source,
+            "src-uri": emptied,
             "src-queue": shovel.queue,
             "src-prefetch-count": PREFETCH,
-            "src-consumer-args": LAST,
+            "src-consumer-args": {"x-priority": SHOVEL_PRIORITY, PAUSES: options.pauses},
             "dest-protocol": "amqp091",
-            "dest-uri": target,
-            "dest-queue": shovel.queue,
+            "dest-uri": filled,
+            **inlet.keys,
             "ack-mode": "on-confirm",
-            "reconnect-delay": RECONNECT_SECONDS,
+            "reconnect-delay": RECONNECT_SECONDS if options.reconnects else 0,
         }
+
+
+def _path(shovel: Shovel) -> str:
+    return f"parameters/shovel/{quoted(shovel.vhost)}/{quoted(PREFIX + shovel.name)}"
+
+
+def _user(shovel: Shovel) -> str:
+    return f"{shovel.vhost} {shovel.name}"
+
+
+def _options(definition: dict[str, Any]) -> Options | None:
+    arguments = definition.get("src-consumer-args") or {}
+    if PAUSES not in arguments:
+        return None
+    return Options(pauses=arguments[PAUSES], reconnects=bool(definition["reconnect-delay"]))
 
 
 def _shovel(item: dict[str, Any]) -> Shovel:

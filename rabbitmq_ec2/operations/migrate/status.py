@@ -3,11 +3,16 @@
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+from rabbitmq_ec2.operations.migrate.directions import Intent
 from rabbitmq_ec2.operations.migrate.federation import Federation
+from rabbitmq_ec2.operations.migrate.following import wanted_shovels
+from rabbitmq_ec2.operations.migrate.leftovers import lifted_limits
+from rabbitmq_ec2.operations.migrate.migration_file import Migration
+from rabbitmq_ec2.operations.migrate.obstacles import Obstacle, Obstacles, described
 from rabbitmq_ec2.operations.migrate.progress import missing
 from rabbitmq_ec2.operations.migrate.shovels import Shovels
 from rabbitmq_ec2.operations.migrate.sides import Side, Sides
-from rabbitmq_ec2.operations.migrate.view import look
+from rabbitmq_ec2.operations.migrate.view import View, look
 from rabbitmq_ec2.operations.migrate.waves import Wave
 
 
@@ -38,16 +43,22 @@ class Status:
     links: Sequence[str]
     shovels: Sequence[str]
     waiting: Sequence[Waiting]
+    obstacles: Sequence[str] = ()
+    warnings: Sequence[str] = ()
+    lifted_limits: Sequence[str] = ()
 
     def lines(self) -> list[str]:
         """For people."""
         found = [f"wave {number}: {where}" for number, where in enumerate(self.batteries, 1)]
         found += [f"link: {link}" for link in self.links] + [f"shovel: {name}" for name in self.shovels]
+        found += [*self.lifted_limits, *self.obstacles, *(f"warning: {text}" for text in self.warnings)]
         found += [f"on the {waiting.side}, {waiting}" for waiting in self.waiting]
         return found if self.waiting else [*found, "no message waits on either side"]
 
 
-def status(sides: Sides, plan: Collection[Wave], federation: Federation, absent: Collection[str] = ()) -> Status:
+def status(
+    migration: Migration, sides: Sides, plan: Collection[Wave], federation: Federation, absent: Collection[str] = ()
+) -> Status:
     """Reads both clusters; changes nothing."""
     source, target = look(sides.source), look(sides.target)
 
@@ -60,9 +71,29 @@ def status(sides: Sides, plan: Collection[Wave], federation: Federation, absent:
     return Status(
         batteries=[where(wave) for wave in plan],
         links=[f"down: {link}" for link in federation.troubles()] or (["all run"] if federation.left() else []),
+        warnings=federation.warnings(),
         shovels=[shovel.name for shovel in Shovels(sides).there()],
         waiting=[*_waiting(sides.source), *_waiting(sides.target)],
+        obstacles=_obstacles(migration, sides, source, target),
+        lifted_limits=lifted_limits(sides),
     )
+
+
+def _obstacles(migration: Migration, sides: Sides, source: View, target: View) -> list[str]:
+    existing = Shovels(sides).there()
+    obstacles = Obstacles(migration, sides, source, target)
+    has_copies = bool(sides.target.ours("parameters", "federation-upstream"))
+    intent = Intent(returning=() if has_copies else source.consumers)
+
+    found = {}
+    for shovel in wanted_shovels(migration, source, target, existing, intent):
+        if shovel in existing:
+            found[shovel] = obstacles.to_starting(shovel) or obstacles.to_delivering(shovel)
+        elif obstacles.has_backlog(shovel):
+            command = "run" if shovel.direction == "forward" else "back WAVE"
+            unstarted = Obstacle(f"its consumers are on the other cluster. `migrate {command}` starts its shovel.")
+            found[shovel] = obstacles.to_starting(shovel) or unstarted
+    return described({shovel: obstacle for shovel, obstacle in found.items() if obstacle})
 
 
 def _waiting(side: Side) -> list[Waiting]:

@@ -2,15 +2,20 @@
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.operations.migrate.migration_file import Service, stem
+from rabbitmq_ec2.operations.migrate.queue_state import COLUMNS, Queue
 from rabbitmq_ec2.operations.migrate.sides import PREFIX, Side
 
 LOCAL = "none"
 """The user of links and shovels on their own cluster: they use no network there."""
+
+SHOVEL_PRIORITY = -1000
+"""The consumer priority of the migration's shovels, which also identifies them. Applications are served first, while
+they have room (rabbitmq.com/docs/consumer-priority)."""
 
 Place = tuple[str, str]
 """Virtual host and name, of a queue or an exchange."""
@@ -58,6 +63,11 @@ class View:
     """Without those of the migration itself."""
     connections: Sequence[Connection]
     streams: Collection[Place] = ()
+    queues: Mapping[Place, Queue] = field(default_factory=dict)
+    shoveled: Collection[Place] = ()
+    """The queues that a shovel of the migration consumes."""
+    relayed: Collection[Place] = ()
+    """The queues that somebody else's shovel on this cluster consumes."""
 
     def of(self, name: str, service: Service) -> list[Connection]:
         """The service's connections."""
@@ -66,25 +76,39 @@ class View:
 
 def look(side: Side) -> View:
     """Four requests, whatever the number of queues. Raises Unreachable."""
-    queues = side.broker.get("queues?columns=vhost,name,type,messages", list)
+    queues = side.broker.get(f"queues?columns={COLUMNS}", list)
     exchanges = side.broker.get("exchanges?columns=vhost,name,message_stats.publish_in", list)
     connections = {
         item["name"]: Connection.of(item) for item in side.broker.get("connections", list) if item.get("user")
     }
+
     consumers: dict[Place, list[Connection]] = {}
+    shoveled: set[Place] = set()
+    relayed: set[Place] = set()
     for item in side.broker.get("consumers", list):
+        place = _place(item["queue"])
+        # A new consumer is listed before its channel is.
         details = item.get("channel_details") or {}
-        queue = item["queue"]
-        unknown = Connection(queue["vhost"], details.get("user") or LOCAL, details.get("connection_name") or "")
+        unknown = Connection(place[0], details.get("user") or "", details.get("connection_name") or "a new client")
         connection = connections.get(details.get("connection_name"), unknown)
-        if not connection.is_ours:
-            consumers.setdefault((queue["vhost"], queue["name"]), []).append(connection)
+
+        has_shovel_priority = (item.get("arguments") or {}).get("x-priority") == SHOVEL_PRIORITY
+        if has_shovel_priority and (connection.is_ours or not connection.user):
+            shoveled.add(place)
+        elif connection.user == LOCAL:
+            relayed.add(place)
+        elif not connection.is_ours:
+            consumers.setdefault(place, []).append(connection)
+
     return View(
         messages={_place(item): item.get("messages", 0) for item in queues},
         incoming={_place(item): _count(item, "publish_in") for item in exchanges},
         consumers=consumers,
         connections=[connection for connection in connections.values() if not connection.is_ours],
         streams={_place(item) for item in queues if item.get("type") == "stream"},
+        queues={_place(item): Queue.of(item) for item in queues},
+        shoveled=shoveled,
+        relayed=relayed,
     )
 
 

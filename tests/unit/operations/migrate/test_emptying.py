@@ -5,19 +5,23 @@ import time
 import pytest
 
 from rabbitmq_ec2.operations.migrate.emptying import Emptying
+from rabbitmq_ec2.operations.migrate.federation import Federation
 from rabbitmq_ec2.operations.migrate.leftovers import full_queues
-from rabbitmq_ec2.operations.migrate.migration_file import Cluster, Migration, Service
-from rabbitmq_ec2.operations.migrate.shovels import PLUGIN, Shovel, Shovels
-from rabbitmq_ec2.operations.migrate.sides import Sides
+from rabbitmq_ec2.operations.migrate.returning import return_all
 from rabbitmq_ec2.operations.migrate.view import look
+from tests.unit.operations.migrate.fake_pair import FakePair
 from tests.unit.operations.migrate.fake_side import FakeApi, consumer, queue
 
-NODES = [{"running": True, "enabled_plugins": [PLUGIN]}]
-MIGRATION = Migration(
-    source=Cluster(environment="a"),
-    target=Cluster(environment="b"),
-    services={"billing": Service(owner="team", consumes=("billing",), idempotent=True)},
-)
+EXPIRING = {"x-message-ttl": 1000, "x-dead-letter-exchange": "orders"}
+
+
+@pytest.fixture(autouse=True)
+def no_waiting(monkeypatch):
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+
+
+def abort(pair, say=print):
+    return return_all(pair.migration, pair.sides, Federation(pair.migration, pair.sides, say), say)
 
 
 def test_only_a_queue_that_seems_empty_is_looked_into() -> None:
@@ -30,21 +34,61 @@ def test_only_a_queue_that_seems_empty_is_looked_into() -> None:
     assert api.looked_into == ["miscounted", "empty"]
 
 
-def test_what_was_published_on_the_target_with_a_delay_returns_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An order waits there until it expires, and comes into the queue after its consumers have left."""
-    room = queue("later", 1, arguments={"x-message-ttl": 1000, "x-dead-letter-exchange": "orders"})
-    source = FakeApi(queues=[queue("billing")], consumers=[consumer("billing")])
-    target = FakeApi(queues=[queue("billing"), room], nodes=NODES)
-    sides = Sides(source.side("source"), target.side("target"))
-    back = Shovel("/", "billing", "back")
-    Shovels(sides).start(back, look(sides.source), look(sides.target))
+def test_a_queue_that_refuses_a_peek_is_counted_again():
+    single = {"type": "quorum", "arguments": {"x-single-active-consumer": True}}
+    api = FakeApi(queues=[queue(name, **single) for name in ("empty", "late", "down")])
+    side = api.side("source")
+    view = look(side)
 
-    def pass_time(_: float) -> None:
-        assert Shovels(sides).there() == ([back] if room in target.lists["queues"] else [])
-        target.lists["queues"] = [queue("billing")]
+    api.lists["queues"] = [queue("empty"), queue("late", 2), queue("down", state="minority")]
+    unchecked = []
+    assert full_queues(side, view, unchecked=unchecked) == {("/", "late"): 2}
+    assert unchecked == ["queue down (/) looks empty, but cannot be read: it reports no length"]
+    assert not api.looked_into
+
+
+def test_a_work_queue_with_a_ttl_moves_but_a_delay_queue_and_a_relayed_queue_do_not():
+    pair = FakePair()
+    for side in (pair.source, pair.target):
+        side.holds(*(queue(name, 5, arguments=EXPIRING) for name in ("q", "later")), queue("errors"), queue("relayed"))
+    pair.source.lists["consumers"] = [consumer("relayed", "none")]
+    Emptying(pair.migration, pair.sides).look_after()
+    assert pair.shovels() == ["forward errors", "forward q"]
+
+
+def test_shovels_stay_for_a_service_on_the_source_but_not_for_a_stream():
+    pair = FakePair()
+    pair.source.holds(queue("q"), queue("history", 5, type="stream"))
+    pair.source.lists["connections"] = [{"name": "app", "user": "app", "vhost": "/"}]
+    pair.target.serves("q")
+    emptying = Emptying(pair.migration, pair.sides)
+    assert not emptying.look_after().is_over
+
+    pair.source.lists["connections"] = []
+    assert emptying.end().is_over
+    assert pair.shovels() == []
+
+
+def test_what_was_published_on_the_target_with_a_delay_returns_too(monkeypatch):
+    """An order waits there until it expires, and comes into the queue before the statistics show it."""
+    pair = FakePair()
+    pair.target.holds(queue("q"), queue("later", 1, arguments=EXPIRING))
+    shovels = set()
+
+    def pass_time(_):
+        shovels.update(pair.shovels())
+        pair.target.holds(queue("q"))
+        pair.target.messages = set() if shovels else {"q"}
 
     monkeypatch.setattr(time, "sleep", pass_time)
-    said: list[str] = []
-    assert Emptying(MIGRATION, sides).return_all(said.append) == 0
+    said = []
+    assert abort(pair, said.append) == []
     assert said == ["1 messages on the target are not due yet; the shovels bring them once they are"]
-    assert not Shovels(sides).there()
+    assert (shovels, pair.shovels()) == ({"back q"}, [])
+
+
+def test_an_abort_names_what_cannot_return():
+    pair = FakePair()
+    pair.target.holds(queue("q"), queue("new", 3), queue("native", 4))
+    pair.target.serves("native")
+    assert abort(pair) == ["3 messages stay on the target in new (/): the source has no such queue. Declare it there."]

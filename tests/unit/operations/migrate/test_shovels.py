@@ -31,9 +31,10 @@ class Pair:
 def test_a_shovel_is_there_once_and_leaves_nothing() -> None:
     pair = Pair(target=[consumer("q")])
     pair.start(FORWARD)
+    calls = list(pair.target.calls)
     pair.start(FORWARD)
     assert pair.shovels.there() == [FORWARD]
-    assert len(pair.target.calls) == 1, "a second call restarts nothing"
+    assert pair.target.calls == calls, "a second call restarts nothing"
     assert pair.shovels.users() == ["/ forward q"]
     pair.shovels.stop(FORWARD)
     assert not pair.shovels.there()
@@ -67,15 +68,6 @@ def test_messages_never_go_round() -> None:
     pair.start(FORWARD)
     with pytest.raises(OperationError, match="another shovel runs the other way"):
         pair.start(BACK)
-
-
-def test_a_consumer_that_appears_ends_it() -> None:
-    pair = Pair()
-    pair.start(FORWARD)
-    pair.source.lists["consumers"] = [consumer("q", "migration / forward q")]
-    assert not list(pair.shovels.stop_competing(look(pair.sides.source), look(pair.sides.target))), "that is the shovel"
-    pair.source.lists["consumers"] = [consumer("q")]
-    assert list(pair.shovels.stop_competing(look(pair.sides.source), look(pair.sides.target))) == [FORWARD]
 
 
 def test_a_user_without_its_shovel_is_dismissed() -> None:

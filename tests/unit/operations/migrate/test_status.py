@@ -32,7 +32,7 @@ def test_services_on_either_side_and_every_waiting_message() -> None:
         nodes=[{"running": True, "enabled_plugins": sorted(PLUGINS)}],
     )
     sides = Sides(source.side("source"), target.side("target"))
-    found = status(sides, waves(migration, []), Federation(migration, sides, print))
+    found = status(migration, sides, waves(migration, []), Federation(migration, sides, print))
     assert found.lines() == [
         "wave 1: on the target, but stock: a client of it is on the source",
         "wave 2: on the source, but refunds: not connected anywhere",

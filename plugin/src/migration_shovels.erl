@@ -1,0 +1,145 @@
+%% Keeps a migration's shovels from doing harm while no command watches them (operations/migrate/shovels.py). It only
+%% stops and restarts their processes, and never changes their stored definitions.
+%%
+%% A shovel pauses while the queue that it fills has no consumer. Its consumers may be back on the source, where it would
+%% take their messages, lock out an exclusive consumer, and stay the single active one.
+%%
+%% A shovel that fails continues with one message at a time. A message that closes its channel, such as an oversized one,
+%% also cancels the confirms of those before it, which would be duplicated on every reconnection.
+-module(migration_shovels).
+-behaviour(gen_server).
+-export([start_link/0, states/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+%% Milliseconds between two sweeps, and for a queue to answer. A shovel pauses after two sweeps without a consumer.
+-define(EVERY, 1000).
+%% Sweeps without a failure after which a shovel gets its full prefetch again.
+-define(RECOVERY, 10).
+-define(SHOVELS, rabbit_shovel_dyn_worker_sup_sup).
+
+-type shovel() :: {VHost :: binary(), Name :: binary()}.
+-record(state, {idle = [] :: [shovel()],
+                slowed = #{} :: #{shovel() => {Supervisor :: term(), SweepsLeft :: pos_integer()}}}).
+
+-spec start_link() -> gen_server:start_ret().
+start_link() -> gen_server:start_link(?MODULE, [], []).
+
+%% What the shovel plugin last reported. A node keeps the last failure of a shovel that now runs on another node.
+-spec states() -> #{shovel() => {running | terminated, term()}}.
+states() ->
+    Answers = erpc:multicall([node() | nodes()], rabbit_shovel_status, status, [], ?EVERY),
+    States = [{Shovel, State} || {ok, OfNode} <- Answers,
+                                 {{_, <<"migration ", _/binary>>} = Shovel, _, {_, _} = State, _, _} <- OfNode],
+    maps:merge(maps:from_list(States), #{Shovel => State || {Shovel, {running, _} = State} <- States}).
+
+-spec init([]) -> {ok, #state{}}.
+init([]) ->
+    erlang:send_after(?EVERY, self(), sweep),
+    {ok, #state{}}.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, ok, #state{}}.
+handle_call(_, _, State) -> {reply, ok, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(_, State) -> {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info(sweep, State) ->
+    Next = attempt(fun() -> sweep(own_shovels(), State) end, State),
+    erlang:send_after(?EVERY, self(), sweep),
+    {noreply, Next};
+handle_info(_, State) ->
+    {noreply, State}.
+
+%% One node looks after all of them.
+own_shovels() ->
+    maybe
+        true ?= is_pid(whereis(?SHOVELS)),
+        [_ | _] = Shovels ?= lists:filtermap(fun of_migration/1, rabbit_runtime_parameters:list_component(<<"shovel">>)),
+        true ?= lists:min(rabbit_nodes:list_running()) =:= node(),
+        Shovels
+    else
+        _ -> []
+    end.
+
+of_migration(Parameter) ->
+    case maps:from_list(Parameter) of
+        #{vhost := VHost, name := <<"migration forward ", _/binary>> = Name} -> {true, {VHost, Name}};
+        #{vhost := VHost, name := <<"migration back ", _/binary>> = Name} -> {true, {VHost, Name}};
+        _ -> false
+    end.
+
+sweep([], #state{slowed = Slowed}) ->
+    lists:foreach(fun restart/1, maps:keys(Slowed)), % another node has taken over
+    #state{};
+sweep(Shovels, #state{idle = WasIdle, slowed = WasSlowed}) ->
+    Idle = [Shovel || Shovel <- Shovels, attempt(fun() -> is_idle(Shovel) end, false)],
+    Started = maps:keys(maps:with(Shovels, supervisors())),
+
+    ToPause = [Shovel || Shovel <- Idle, lists:member(Shovel, WasIdle), lists:member(Shovel, Started)],
+    lists:foreach(fun(Shovel) -> shovel_plugin(stop_child, [Shovel]) end, ToPause),
+    lists:foreach(fun restart/1, (Shovels -- Idle) -- Started),
+
+    Active = Started -- ToPause,
+    #state{idle = Idle, slowed = slow_down(maps:with(Active, states()), maps:with(Active, WasSlowed))}.
+
+%% A slowed shovel is known by its supervisor, because any other restart gives it its stored prefetch again.
+slow_down(States, WasSlowed) ->
+    Supervisors = supervisors(),
+    Still = #{Shovel => Entry || Shovel := {Pid, _} = Entry <- WasSlowed, maps:get(Shovel, Supervisors, none) =:= Pid},
+    Failed = [Shovel || Shovel := State <- States, has_failed(State), reconnects(Shovel)],
+    lists:foreach(fun(Shovel) -> restart(Shovel, #{<<"src-prefetch-count">> => 1}) end, Failed -- maps:keys(Still)),
+
+    Recovering = #{Shovel => {Pid, Left - 1} || Shovel := {Pid, Left} <- Still, Left > 1},
+    Failing = #{Shovel => {Pid, ?RECOVERY} || Shovel := Pid <- maps:with(Failed, supervisors())},
+    Slowed = maps:merge(Recovering, Failing),
+    lists:foreach(fun restart/1, maps:keys(Still) -- maps:keys(Slowed)),
+    Slowed.
+
+supervisors() -> #{Shovel => Pid || {Shovel, Pid, _, _} <- mirrored_supervisor:which_children(?SHOVELS)}.
+
+has_failed({terminated, "failed to " ++ _}) -> false; % to connect, so it held no message
+has_failed({terminated, _}) -> true;
+has_failed(_) -> false.
+
+reconnects(Shovel) -> maps:get(<<"reconnect-delay">>, definition(Shovel), 0) > 0.
+
+restart(Shovel) -> restart(Shovel, #{}).
+
+restart(Shovel, Overrides) ->
+    case definition(Shovel) of
+        Deleted when map_size(Deleted) =:= 0 -> ok;
+        Definition -> shovel_plugin(adjust, [Shovel, maps:to_list(maps:merge(Definition, Overrides))])
+    end.
+
+is_idle({VHost, <<"migration forward ", Queue/binary>>} = Shovel) ->
+    case rabbit_data_coercion:to_map(maps:get(<<"src-consumer-args">>, definition(Shovel), [])) of
+        #{<<"x-migration-pauses">> := true} -> consumers(rabbit_amqqueue:lookup(rabbit_misc:r(VHost, queue, Queue))) =:= 0;
+        _ -> false
+    end;
+is_idle(_) ->
+    false.
+
+%% Fails for a queue that does not answer, where rabbit_quorum_queue:stat/1 would report no consumers.
+consumers({ok, Q}) ->
+    {ok, _, Count} = case amqqueue:get_type(Q) of
+                         rabbit_quorum_queue -> rabbit_fifo_client:stat(amqqueue:get_pid(Q), ?EVERY);
+                         _ -> {ok, 0, length(rabbit_amqqueue:consumers(Q))}
+                     end,
+    Count;
+consumers({error, not_found}) ->
+    0.
+
+definition({VHost, Name}) ->
+    case rabbit_runtime_parameters:value(VHost, <<"shovel">>, Name) of
+        not_found -> #{};
+        Definition -> rabbit_data_coercion:to_map(Definition)
+    end.
+
+%% In a process of its own, whose end releases the shovel's lock even after a failure.
+shovel_plugin(Function, Arguments) ->
+    {_, Monitor} = spawn_monitor(fun() -> attempt(fun() -> apply(?SHOVELS, Function, Arguments) end, ok) end),
+    receive {'DOWN', Monitor, _, _, _} -> ok end.
+
+%% Failures are normal while a node leaves, and the next sweep tries again. Their reasons can contain a password.
+attempt(Work, Default) ->
+    try Work() catch _:_ -> Default end.

@@ -1,0 +1,162 @@
+"""A queue's shovel points at its consumers, and exists only where a refused message is safe."""
+
+import time
+
+import pytest
+
+from rabbitmq_ec2.operations.migrate import following
+from rabbitmq_ec2.operations.migrate.delivery_limits import LIFTED
+from rabbitmq_ec2.operations.migrate.leftovers import lifted_limits
+from rabbitmq_ec2.operations.migrate.shovels import PAUSES
+from tests.unit.operations.migrate.fake_pair import FakePair
+from tests.unit.operations.migrate.fake_side import consumer, queue
+
+PLACE = ("/", "q")
+
+
+@pytest.fixture(autouse=True)
+def no_waiting(monkeypatch):
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+    monkeypatch.setattr(following, "STRANDED_SECONDS", 0)
+
+
+def moved(version="4.0.5", sheet=None, **about):
+    pair = FakePair(version, **(sheet or {}))
+    pair.source.holds(queue("q", 5, **about))
+    pair.target.serves("q")
+    return pair
+
+
+def test_the_shovel_turns_with_the_consumers():
+    pair = FakePair()
+    steps = [("q", "", []), ("q", "q", []), ("", "q", ["forward q"]), ("", "", ["forward q"]), ("q", "", ["back q"])]
+    for on_source, on_target, shovels in [*steps, ("q", "q", [])]:
+        pair.source.serves(*on_source)
+        pair.target.serves(*on_target)
+        pair.follow()
+        assert pair.shovels() == shovels
+
+
+def test_a_second_pass_changes_nothing():
+    pair = moved(type="quorum")
+    pair.follow()
+    calls = [*pair.source.calls, *pair.target.calls]
+    pair.follow()
+    assert [*pair.source.calls, *pair.target.calls] == calls
+
+
+def test_a_consumer_counts_before_its_channel_is_listed():
+    pair = FakePair()
+    pair.target.lists["consumers"] = [consumer("q") | {"channel_details": []}]
+    pair.follow()
+    assert pair.shovels() == ["forward q"]
+
+
+def test_a_shovel_does_not_pause_once_its_service_is_absent():
+    pair = moved()
+    pair.follow()
+    assert pair.definition()["src-consumer-args"][PAUSES]
+
+    pair.target.serves()
+    assert "pauses until" in pair.follow()
+    pair.follow(unconsumed={PLACE: "forward"})
+    assert not pair.definition()["src-consumer-args"][PAUSES]
+
+
+def test_a_back_shovel_makes_way_for_an_exclusive_consumer():
+    pair = FakePair()
+    pair.follow(unconsumed={PLACE: "back"})
+    assert pair.shovels() == ["back q"]
+    pair.follow(arriving=[PLACE])
+    assert pair.shovels() == []
+
+
+@pytest.mark.parametrize(("is_federated", "shovels"), [(False, ["back q"]), (True, [])])
+def test_an_early_publishers_messages_go_back_but_federated_copies_do_not(is_federated, shovels):
+    pair = FakePair()
+    pair.source.serves("q")
+    pair.target.holds(queue("q", 5))
+    if is_federated:
+        pair.target.lists["parameters"] = [{"component": "federation-upstream", "name": "migration federation /"}]
+    pair.follow()
+    assert pair.shovels() == shovels
+
+
+@pytest.mark.parametrize("about", [{"type": "stream"}, {"auto_delete": True}, {"exclusive": True}])
+def test_streams_and_temporary_queues_get_no_shovel(about):
+    pair = moved(**about)
+    pair.follow()
+    assert pair.shovels() == []
+
+
+def test_a_shovel_to_a_deleted_queue_is_removed():
+    pair = moved()
+    pair.follow()
+    pair.target.holds()
+    assert "the target has no such queue" in pair.follow()
+    assert pair.shovels() == []
+
+
+def test_a_full_destination_is_named():
+    pair = moved()
+    pair.source.lists["consumers"] = [consumer("q", "migration / forward q") | {"arguments": {"x-priority": -1000}}]
+    limits = {"max-length": 1000, "overflow": "reject-publish"}
+    pair.target.holds(queue("q", messages_ready=10, arguments={"x-max-length": 10}, effective_policy_definition=limits))
+    assert "the target's queue is full (max-length 10)" in pair.follow()
+
+
+@pytest.mark.parametrize(("version", "lifted"), [("3.12.1", []), ("4.0.5", [{"delivery-limit": LIFTED}])])
+def test_the_default_delivery_limit_is_lifted_where_there_is_one(version, lifted):
+    pair = moved(version, type="quorum")
+    pair.follow()
+    assert [policy["definition"] for policy in pair.source.lists["policies"]] == lifted
+    assert pair.shovels() == ["forward q"]
+
+
+@pytest.mark.parametrize("direction", ["forward", "back"])
+def test_both_policies_are_outranked_with_their_other_keys_and_restored(direction):
+    pair = FakePair()
+    emptied = pair.source if direction == "forward" else pair.target
+    own = {"vhost": "/", "name": "own", "priority": 7, "definition": {"delivery-limit": 3, "max-length": 9}}
+    emptied.lists |= {"policies": [own], "operator-policies": [own]}
+    emptied.holds(queue("q", type="quorum", policy="own", operator_policy="own"))
+
+    pair.follow(unconsumed={PLACE: direction})
+    for kind in ("policies", "operator-policies"):
+        _, copy = emptied.lists[kind]
+        assert (copy["pattern"], copy["priority"]) == ("^q$", 8)
+        assert copy["definition"] == {"delivery-limit": LIFTED, "max-length": 9}
+    assert len(lifted_limits(pair.sides)) == 1
+
+    pair.follower.remove_all()
+    assert emptied.lists["policies"] == emptied.lists["operator-policies"] == [own]
+
+
+def test_no_shovel_starts_while_the_queues_policy_is_unknown():
+    pair = moved(type="quorum", policy="migration-limit q")
+    pair.follow()
+    assert pair.shovels() == []
+
+
+def test_a_limit_that_cannot_be_lifted_holds_back_only_its_queue():
+    pair = FakePair()
+    for side in (pair.source, pair.target):
+        side.holds(queue("q", 5, type="quorum"), queue("r"))
+    pair.target.serves("q", "r")
+    pair.source.refuses = "policies"
+    assert "q in / waits on the source: its shovel cannot be set up" in pair.follow()
+    assert pair.shovels() == ["forward r"]
+
+
+@pytest.mark.parametrize(("version", "limit"), [("3.10.8", 5), ("4.2.9", 5), ("4.3.5", 0)])
+def test_a_limit_in_an_argument_gets_no_shovel(version, limit):
+    pair = moved(version, type="quorum", arguments={"x-delivery-limit": limit})
+    assert "shovel_despite_limit" in pair.follow()
+    assert pair.shovels() == []
+
+
+@pytest.mark.parametrize(("version", "sheet"), [("4.3.5", {}), ("4.0.5", {"shovel_despite_limit": ("q",)})])
+def test_a_shovel_under_a_fixed_limit_never_reconnects(version, sheet):
+    pair = moved(version, sheet, type="quorum", arguments={"x-delivery-limit": 5})
+    pair.follow()
+    assert pair.definition()["reconnect-delay"] == 0
