@@ -8,6 +8,7 @@ from rabbitmq_ec2.cluster import limits
 from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.operations.draft_teams.export import Export
 from rabbitmq_ec2.operations.draft_teams.validation import as_environment, problems
+from rabbitmq_ec2.operations.migrate.delivery_limits import POLICY as LIFTED_LIMIT
 from rabbitmq_ec2.operations.migrate.exact_copies import obstacle
 from rabbitmq_ec2.operations.migrate.policy_changes import CLUSTER_DEFAULTS, cluster_policies, policy_changes
 from rabbitmq_ec2.operations.migrate.policy_matching import CLASSIC, QUORUM, STREAM, Policy, kind_of
@@ -117,7 +118,7 @@ class Draft:
         found = []
         for policy in self._definitions["policies"]:
             name, vhost = policy["name"], policy["vhost"]
-            if name in RESERVED_POLICIES or name.startswith((PREFIX, *limits.OF_PLUGIN)):
+            if name in RESERVED_POLICIES or name.startswith((PREFIX, LIFTED_LIMIT, *limits.OF_PLUGIN)):
                 self.notes["Left out: the cluster creates these"].append(f"policy {name}")
                 if policy["definition"].get("dead-letter-exchange") == limits.DISCARD:
                     self._vhosts[vhost]["dead_lettering"] = False

@@ -8,11 +8,13 @@ from typing import Any
 from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.cluster.limits import DELAYED, DISCARD, shields
 from rabbitmq_ec2.operations.migrate.case import Case, Finding, Severity
+from rabbitmq_ec2.operations.migrate.inlets import Inlets
 from rabbitmq_ec2.operations.migrate.link_queues import PLUGIN_TYPE
 from rabbitmq_ec2.operations.migrate.progress import strangers
 from rabbitmq_ec2.operations.migrate.queue_checks import (
     changed_policies,
     client_behavior,
+    fixed_delivery_limits,
     overridden_limits,
     refused_by_quorum_queues,
 )
@@ -53,6 +55,10 @@ def plugins(case: Case) -> Iterator[Finding]:
     if SHOVEL not in case.sides.target.plugins():
         remedy = "`migrate plugins on` enables it, or says how. Nothing restarts."
         yield Finding("no-go", TARGET, f"not every node has {SHOVEL}", remedy)
+
+    if not Inlets(case.sides).keeps_exchanges():
+        text = "the target lacks this release's plugin, so moved messages will not show their original exchange"
+        yield Finding("note", TARGET, text, "If consumers read the exchange's name, deploy this release there first.")
 
 
 def exchange_types(case: Case) -> Iterator[Finding]:
@@ -272,6 +278,7 @@ CHECKS: Sequence[Check] = (
     short_lived_queues,
     refused_by_quorum_queues,
     overridden_limits,
+    fixed_delivery_limits,
     changed_policies,
     client_behavior,
     differing,

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from rabbitmq_ec2.cluster import limits
+from rabbitmq_ec2.operations.migrate.delivery_limits import POLICY as LIFTED_LIMIT
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
 from rabbitmq_ec2.operations.migrate.sides import PREFIX, Side, Sides
 from rabbitmq_ec2.operations.migrate.ties import ends_with_client
@@ -24,7 +25,7 @@ FILLED = 0.5
 _LIMITS = {"max-length": "messages", "max-length-bytes": "message_bytes"}
 """Each with the statistic that it limits."""
 
-_CLUSTER_CAPS = (limits.QUORUM_QUEUES, limits.CLASSIC_QUEUES, limits.DELIVERY_LIMIT, PREFIX)
+_CLUSTER_CAPS = (limits.QUORUM_QUEUES, limits.CLASSIC_QUEUES, limits.DELIVERY_LIMIT, LIFTED_LIMIT)
 """Name prefixes of the operator policies that only repeat the cluster's cap."""
 
 _OF_MIGRATION = ("federation: ", PREFIX)

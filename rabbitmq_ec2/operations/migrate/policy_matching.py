@@ -7,7 +7,7 @@ from typing import Any
 
 import regex  # type: ignore[import-untyped]
 
-from rabbitmq_ec2.operations.migrate.sides import PREFIX
+from rabbitmq_ec2.operations.migrate.delivery_limits import POLICY as LIFTED_LIMIT
 
 Definitions = Mapping[str, Any]
 """A definitions export, as `/api/definitions` returns it."""
@@ -95,7 +95,7 @@ def operator_policies_of(definitions: Definitions) -> list[Policy]:
     """All but a migration's own. An export has them as parameters, in some releases with pairs in place of objects."""
     found: list[Policy] = []
     for one in definitions["parameters"]:
-        if one["component"] == "operator_policy" and not one["name"].startswith(PREFIX):
+        if one["component"] == "operator_policy" and not one["name"].startswith(LIFTED_LIMIT):
             policy = {"vhost": one["vhost"], "name": one["name"], "apply-to": "all", "priority": 0} | dict(one["value"])
             found.append(policy | {"definition": dict(policy["definition"])})
     return found

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from rabbitmq_ec2.cluster import limits
+from rabbitmq_ec2.operations.migrate.delivery_limits import POLICY as LIFTED_LIMIT
 from rabbitmq_ec2.operations.migrate.policy_matching import (
     CLASSIC,
     KINDS,
@@ -47,7 +48,9 @@ class Translation:
         skipped = RESERVED_POLICIES if is_ours(definitions) else set()
         by_vhost = defaultdict(list)
         for policy in sorted(definitions["policies"], key=lambda policy: policy["name"]):
-            if policy["name"] not in skipped and not policy["name"].startswith((PREFIX, *limits.OF_PLUGIN)):
+            if policy["name"] not in skipped and not policy["name"].startswith(
+                (PREFIX, LIFTED_LIMIT, *limits.OF_PLUGIN)
+            ):
                 by_vhost[policy["vhost"]].append(policy)
         for policies in by_vhost.values():
             self._translate(self._in_range(policies))

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from rabbitmq_ec2.cluster.limits import QUORUM_QUEUES
+from rabbitmq_ec2.operations.migrate import delivery_limits
 from rabbitmq_ec2.operations.migrate.case import Case, Finding
 from rabbitmq_ec2.operations.migrate.topology import RECREATE
 from rabbitmq_ec2.operations.migrate.view import Place
@@ -53,6 +54,16 @@ def overridden_limits(case: Case) -> Iterator[Finding]:
             text = f"queue {place[1]} dead-letters to {exchange}, which has no binding; the target keeps such messages"
             remedy = "Bind a queue to it. To drop all that it gets, bind the target's queue dead-letter.discard."
             yield Finding("unknown", case.owners(place), text, remedy)
+
+
+def fixed_delivery_limits(case: Case) -> Iterator[Finding]:
+    """Queues that get no shovel, because a refusal by the target would cost them messages."""
+    version = delivery_limits.version_of(case.sides.source)
+    vhosts = case.migration.vhosts()
+    for place, queue in case.source.queues.items():
+        if place[0] in vhosts and (why := delivery_limits.fixed_limit_obstacle(case.migration, queue, version)):
+            text = f"queue {place[1]} in {place[0]} gets no shovel: {why}"
+            yield Finding("unknown", case.owners(place), text, delivery_limits.REMEDY)
 
 
 def changed_policies(case: Case) -> Iterator[Finding]:

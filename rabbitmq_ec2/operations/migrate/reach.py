@@ -72,7 +72,12 @@ def _try(sides: Sides, vhost: str) -> str:
     try:
         for side in (sides.source, sides.target):
             side.broker.change("PUT", f"queues/{place}", {"durable": True, "arguments": {"x-expires": EXPIRES_MS}})
-        sides.source.broker.change("POST", f"exchanges/{quoted(vhost)}/amq.default/publish", body)
+        # Not the default exchange, whose statistics tell the next preflight about RPC. This one ends with the queue.
+        sides.source.broker.change(
+            "PUT", f"exchanges/{place}", {"type": "fanout", "durable": True, "auto_delete": True}
+        )
+        sides.source.broker.bind(vhost, queue, queue)
+        sides.source.broker.change("POST", f"exchanges/{place}/publish", body)
         shovels.create(trial)
         deadline = time.monotonic() + LIMIT_SECONDS
         while not sides.target.broker.peek(vhost, queue):
@@ -84,3 +89,4 @@ def _try(sides: Sides, vhost: str) -> str:
         shovels.stop(trial)
         for side in (sides.source, sides.target):
             remove(side.broker, f"queues/{place}")
+        remove(sides.source.broker, f"exchanges/{place}")

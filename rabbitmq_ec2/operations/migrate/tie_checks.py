@@ -16,7 +16,8 @@ _PROBLEMS: dict[Kind, str] = {
 _STEPS: dict[Kind, str] = {
     "stream": "Stop the publishers, let the readers reach the end, start the readers on the target at offset `first`, "
     "and then the publishers. Keep the source for as long as you need the history.",
-    "subscription": "Stop the publishers, move the subscribers, and then start the publishers on the target.",
+    "subscription": "Stop the publishers, move the subscribers once their queues are empty, and then start the "
+    "publishers on the target.",
     "replies": "Stop the callers once they have their replies, move the servers, and then start the callers on the "
     "target.",
 }

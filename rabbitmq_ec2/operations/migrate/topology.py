@@ -15,6 +15,7 @@ from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.cluster.errors import Rejected, ServerError
+from rabbitmq_ec2.operations.migrate.delivery_limits import POLICY as LIFTED_LIMIT
 from rabbitmq_ec2.operations.migrate.exact_copies import binding_name, may_change_type, obstacle, retyped
 from rabbitmq_ec2.operations.migrate.policy_changes import CLUSTER_DEFAULTS, Change, cluster_policies, policy_changes
 from rabbitmq_ec2.operations.migrate.policy_matching import (
@@ -97,6 +98,8 @@ class Difference:
 def compare(sides: Sides) -> Difference:
     """What the target lacks, and what it has otherwise."""
     (source, unlisted), (target, _) = (listings.definitions(side.broker) for side in (sides.source, sides.target))
+    for export in (source, target):
+        export["policies"] = [policy for policy in export["policies"] if not policy["name"].startswith(LIFTED_LIMIT)]
     with_plugin = accepts_classic_arguments(sides.target.broker)
     there = {item: item for item in items(target, with_plugin=with_plugin)}
     # Each cluster keeps the administrator by whom this is done.

@@ -69,6 +69,7 @@ class World:
             definitions={**self.definitions, "queues": [], "exchanges": [], "bindings": []},
             nodes=[{"name": "n", "running": True, "enabled_plugins": sorted(PLUGINS)}],
         )
+        self.target.lists["plugin-status"] = [{"migration_inlets": True}]
 
     def sheet(self) -> tuple[Migration, Sides]:
         services = {name: Service(owner=f"team {name}", **about) for name, about in self.services.items()}
@@ -102,11 +103,31 @@ def test_a_queue_that_was_copied_without_its_priorities_does_not_stop_the_migrat
     world = World()
     world.target.lists["definitions"]["queues"] = [{**world.queue, "arguments": {"x-queue-type": "quorum"}}]
     parts = {"compatibility": "on", "safeguards": "on"}
-    world.target.lists["plugin-status"] = [{"parts": parts, "near_delivery_limit": []}]
+    world.target.lists["plugin-status"][0] |= {"parts": parts, "near_delivery_limit": []}
     _priorities(world)
     [finding] = world.findings()
     assert finding.severity == "unknown"
     assert "another x-max-priority" in finding.what
+
+
+def test_a_lifted_delivery_limit_is_neither_copied_nor_reported() -> None:
+    world = World()
+    named = {"vhost": "/", "name": "migration-limit billing"}
+    policy = {"pattern": "billing", "apply-to": "queues", "priority": 1, "definition": {"delivery-limit": 99}}
+    world.queue["arguments"] = {"x-queue-type": "quorum"}
+    world.definitions["policies"] = [named | policy]
+    world.definitions["parameters"] = [{**named, "component": "operator_policy", "value": policy}]
+    difference = read_case(*world.sheet()).difference
+    assert [item.kind for item in difference.missing] == ["exchange", "queue", "binding"]
+    assert [*difference.notes, *difference.changes] == []
+
+
+def _fixed_limit(world: World) -> None:
+    world.source.lists["queues"][0] |= {"type": "quorum", "arguments": {"x-delivery-limit": 5}}
+
+
+def _stock_target(world: World) -> None:
+    del world.target.lists["plugin-status"]
 
 
 def _old_source(world: World) -> None:
@@ -202,6 +223,8 @@ def _shut_out(world: World) -> None:
 @pytest.mark.parametrize(
     ("change", "severity", "who", "what"),
     [
+        (_fixed_limit, "unknown", "team billing", "queue billing in / gets no shovel"),
+        (_stock_target, "note", "the target's operator", "will not show their original exchange"),
         (_old_source, "no-go", "the source's operator", "needs 3.10 or later"),
         (_no_plugins, "no-go", "the target's operator", "not every node has rabbitmq_shovel"),
         (_unknown_type, "no-go", "the target's operator", "no exchange type x-random"),

@@ -43,6 +43,18 @@ def test_instances_are_one_service_and_exchanges_are_narrowed_down(tmp_path: Pat
     assert not services["billing"].idempotent
 
 
+def test_the_default_exchange_is_drafted_and_a_reply_queue_is_not(tmp_path: Path) -> None:
+    api = FakeApi(**_source(100, {"": 100}))
+    api.lists["queues"].append(queue("reply-7f1", exclusive=True))
+    api.lists["consumers"].append({**consumer("reply-7f1"), "channel_details": {"connection_name": "c"}})
+    draft = Draft(api.side("source"))
+    draft.sample()
+    file = tmp_path / "migration.yaml"
+    file.write_text(draft.sheet({"environment": "old"}, {"environment": "production"}))
+    shop = load_migration(file).services["shop"]
+    assert (shop.consumes, shop.publishes) == ((), ("amq.default",))
+
+
 def test_a_publisher_of_which_nothing_is_known_must_be_filled_in(tmp_path: Path) -> None:
     api = FakeApi(**_source(100, {}))
     draft = Draft(api.side("source"))
