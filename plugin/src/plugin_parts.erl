@@ -31,7 +31,7 @@ processes(delayed_exchange) -> [{delayed_exchange_manager, []}, {plugin_sweeper,
 processes(compatibility) -> [{plugin_sweeper, [policies]}];
 processes(backup) -> []; % Each request runs in processes of its own, which are linked to no other part.
 processes(budgets) -> [{vhost_budget, []}];
-processes(safeguards) -> [{safeguard_dead_letters, []}, {safeguard_watchdog, []}];
+processes(safeguards) -> [{safeguard_dead_letters, []}, {safeguard_watchdog, []}, {safeguard_reconnects, []}];
 processes(failover) -> [{quorum_failover, []}, {quorum_repair, []}].
 
 name(Part) -> list_to_atom("plugin_part_" ++ atom_to_list(Part)).
@@ -73,8 +73,8 @@ problem(Seconds) ->
 status() ->
     case rabbit:is_booted() of
         true -> #{node => node(), parts => #{Part => state(Part) || Part <- ?PARTS}, problem => problem(?SHOWN),
-                  near_delivery_limit => safeguard_redeliveries:recent(), left_out => plugin_optional:left_out(),
-                  migration_inlets => runs(migration_inlet)};
+                  near_delivery_limit => safeguard_redeliveries:recent(), consumer_timeouts => safeguard_timeout_reports:recent(),
+                  left_out => plugin_optional:left_out(), migration_inlets => runs(migration_inlet)};
         false -> null
     end.
 

@@ -17,8 +17,9 @@
                              {enables, kernel_ready}]}).
 
 -define(GUARDS, [quorum_votes, safeguard_cycles, safeguard_declarations, safeguard_limits, safeguard_messages,
-                 safeguard_priorities, safeguard_redeliveries, safeguard_registration, safeguard_replicas, safeguard_stomp,
-                 safeguard_supervisors, safeguard_timeouts, safeguard_timers, safeguard_transactions, safeguard_values]).
+                 safeguard_priorities, safeguard_redeliveries, safeguard_registration, safeguard_replicas, safeguard_settlements,
+                 safeguard_stomp, safeguard_supervisors, safeguard_timeouts, safeguard_timers, safeguard_transactions,
+                 safeguard_values]).
 
 %% The guards for the installed RabbitMQ and the enabled parts.
 guards() ->
@@ -56,7 +57,7 @@ build(Module, Guards) ->
         {Module, Original, _} = code:get_object_code(Module),
         {ok, {_, [{abstract_code, {raw_abstract_v1, Forms}}]}} = beam_lib:chunks(Original, [abstract_code]),
         Defined = lists:flatmap(fun defined/1, Forms),
-        Fits = fun(#{functions := Functions, internals := Internals}) -> (Functions ++ Internals) -- Defined =:= [] end,
+        Fits = fun(#{functions := Functions, internals := Internals}) -> lists:usort(Functions ++ Internals) -- Defined =:= [] end,
         {Fit, Unfit} = lists:partition(Fits, Guards),
         Exposed = expose(lists:usort([Internal || #{internals := Internals} <- Fit, Internal <- Internals]), Forms),
         Owners = #{Function => Owner || #{owner := Owner, functions := Functions} <- Fit, Function <- Functions},

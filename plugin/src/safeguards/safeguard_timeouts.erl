@@ -2,13 +2,14 @@
 %% acknowledgment would make the queue deliver to a consumer that the client has forgotten.
 %%
 %% As after any cancellation, the client can still acknowledge the deliveries that have not timed out.
+%% safeguard_reconnects looks after a client that does not consume again.
 -module(safeguard_timeouts).
--export([handle_queue_actions/3]).
+-export([handle_queue_actions/3, consumer_monitor/3, i/3, held/2]).
 
--guards([{rabbit_channel, [handle_queue_actions/2],
+-guards([{rabbit_channel, [handle_queue_actions/2, consumer_monitor/2, i/2],
           "A late acknowledgment revives a consumer that has timed out, and its deliveries can be lost."}]).
--internals([cancel_consumer/4, {ch, consumer_mapping}, {ch, queue_consumers}, {ch, unacked_message_q}, {ch, tx},
-            {pending_ack, queue}, {pending_ack, tag}, {pending_ack, msg_id}]).
+-internals([cancel_consumer/4, i/2, {ch, consumer_mapping}, {ch, queue_consumers}, {ch, unacked_message_q}, {ch, tx},
+            {pending_ack, queue}, {pending_ack, tag}, {pending_ack, msg_id}, {pending_ack, delivery_tag}]).
 
 %% No consumer has the empty tag, so a queue ignores its acknowledgments.
 -define(NOBODY, <<>>).
@@ -25,6 +26,8 @@ handle_queue_actions(Handle, [{released, QName, Tag, Ids, timeout}] = Actions, B
         {true, _} ->
             put(Key, canceled),
             quorum_compat_lease:hold(QName),
+            safeguard_timeout_reports:note(QName, Tag, info(name, Channel), info(user, Channel)),
+            safeguard_reconnects:watch(info(connection, Channel), QName, Tag),
             cancel(Tag, Handle(Actions, Channel));
         %% More of its deliveries have timed out. RabbitMQ would close the channel, with the consumer's successor.
         {false, canceled} ->
@@ -37,6 +40,43 @@ handle_queue_actions(Handle, [{released, QName, Tag, Ids, timeout}] = Actions, B
     end;
 handle_queue_actions(Handle, Actions, Channel) ->
     Handle(Actions, Channel).
+
+%% Called with each consume-ok.
+-spec consumer_monitor(fun(), binary(), channel()) -> channel().
+consumer_monitor(Monitor, Tag, Channel) ->
+    case field(consumer_mapping, Channel) of
+        #{Tag := {Q, _}} -> safeguard_reconnects:consumed(info(connection, Channel), amqqueue:get_name(Q));
+        _ -> ok
+    end,
+
+    Monitor(Tag, Channel).
+
+%% The oldest and newest delivery tag that a channel's client has not settled, of all consumers or of a canceled one.
+-spec held(pid(), all | {tuple(), binary()}) -> {pos_integer(), pos_integer()} | none | unknown.
+held(Pid, Whose) ->
+    try rabbit_channel:info(Pid, [{?MODULE, Whose}]) of
+        [{_, Range}] -> Range
+    catch _:_ -> unknown % The channel has ended, or waits for a queue.
+    end.
+
+%% Answers held/2, as one more info item of the channel.
+-spec i(fun(), term(), channel()) -> term().
+i(_, {?MODULE, Whose}, Channel) ->
+    Uncommitted = case field(tx, Channel) of
+                      {_, Acks} -> [Delivery || {_, Deliveries} <- Acks, Delivery <- Deliveries];
+                      _ -> []
+                  end,
+    Held = Uncommitted ++ lqueue:to_list(field(unacked_message_q, Channel)),
+
+    case [field(delivery_tag, Delivery) || Delivery <- Held, belongs_to(Whose, Delivery)] of
+        [] -> none;
+        Tags -> {lists:min(Tags), lists:max(Tags)}
+    end;
+i(Info, Item, Channel) ->
+    Info(Item, Channel).
+
+belongs_to(all, _) -> true;
+belongs_to({QName, Tag}, Delivery) -> field(queue, Delivery) =:= QName andalso lists:member(field(tag, Delivery), [Tag, ?NOBODY]).
 
 %% A consumer is listed here from its consume-ok on. An earlier timeout is that of a predecessor with the same tag, and
 %% canceling then would leave basic.consume without an answer.
@@ -66,6 +106,8 @@ disown(Delivery, Released) ->
         true -> set_field(tag, ?NOBODY, Delivery);
         false -> Delivery
     end.
+
+info(Item, Channel) -> (safeguard_code:internal(rabbit_channel, {i, 2}))(Item, Channel).
 
 field(Name, Record) -> element(position(Name, Record), Record).
 

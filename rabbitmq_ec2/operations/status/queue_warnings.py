@@ -28,6 +28,7 @@ STALL_SECONDS = 120
 """How long a queue may go without an acknowledgment: four of the brokers' statistics intervals."""
 
 STARVED_RUNBOOK = "docs/runbook.md#consumers-get-no-messages"
+TIMEOUT_MANUAL = "docs/queues.md#consumer-timeout"
 
 _COLUMNS = (
     "vhost,name,type,durable,exclusive,auto_delete,arguments,policy,effective_policy_definition,"
@@ -41,7 +42,9 @@ def queue_warnings(broker: Broker) -> list[str]:
     try:
         queues = broker.get(f"queues/detailed?columns={_COLUMNS}&msg_rates_age={STALL_SECONDS}&msg_rates_incr=5", list)
         policies = {(item["vhost"], item["name"]): item["definition"] for item in broker.get("policies", list)}
-        returned = [queue for node in broker.plugin_status() for queue in node.get("near_delivery_limit", ())]
+        nodes = broker.plugin_status()
+        returned = [queue for node in nodes for queue in node.get("near_delivery_limit", ())]
+        timeouts = [queue for node in nodes for queue in node.get("consumer_timeouts", ())]
         held = held_dead_letters(broker)
         lost = {(one["vhost"], one["name"]) for one in broker.list_if_offered("lost-consumers") or ()}
     except Unreachable as error:
@@ -57,7 +60,7 @@ def queue_warnings(broker: Broker) -> list[str]:
             *_starved(queue, has_lost_consumer=(queue["vhost"], queue["name"]) in lost),
             *_overridden(queue, policies.get((queue["vhost"], queue.get("policy")), {})),
         )
-    ] + [*_near_delivery_limit(returned), *_unreplicated(queues)]
+    ] + [*_near_delivery_limit(returned), *_timed_out(timeouts), *_unreplicated(queues)]
 
 
 def _near_delivery_limit(returned: Sequence[Mapping[str, Any]]) -> Iterator[str]:
@@ -67,6 +70,17 @@ def _near_delivery_limit(returned: Sequence[Mapping[str, Any]]) -> Iterator[str]
             f"queue {name} in {vhost}: a message had failed {one['count']} deliveries within the last day, and is "
             f"dead-lettered above {one['limit']}. If consumers hold messages across restarts, set delivery_limits"
         )
+
+
+def _timed_out(timeouts: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    waiting = {(one["vhost"], one["name"]) for one in timeouts if one["waiting"]}
+
+    for vhost, name in sorted({(one["vhost"], one["name"]) for one in timeouts}):
+        if (vhost, name) in waiting:
+            detail = "and has not consumed again. If its job hangs, restart the worker that the broker's log names"
+        else:
+            detail = "within the last hour, so its job was repeated. If jobs take that long, raise the timeout"
+        yield f"queue {name} in {vhost}: a consumer timed out {detail} ({TIMEOUT_MANUAL})"
 
 
 def _unreplicated(queues: Sequence[Mapping[str, Any]]) -> Iterator[str]:
