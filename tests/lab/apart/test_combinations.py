@@ -28,8 +28,10 @@ REGRESSIONS = {
     "a canceled consumer returns": "1 timeout=yes",
     "a poison message multiplies": "1 delivery_limit=low dlx=long-loop",
     "a poison message never rests": "1 delivery_limit=low dlx=self",
+    "a committed batch returns": "1 batch=channel tx=yes",
+    "an acknowledged batch returns": "1 batch=connection",
 }
-"""Cases that fail on release 0.7. Most others fail there too, because a `basic.get` counts as a consumer."""
+"""Cases that fail on release 0.7 or 0.8. Most others fail on 0.7 too, because a `basic.get` counts as a consumer."""
 
 
 def require_no_faults(brokers, combinations, directory, pytest_arguments):
@@ -56,7 +58,7 @@ def require_no_faults(brokers, combinations, directory, pytest_arguments):
 
 def test_a_fixed_sample_works_on_one_broker(tmp_path, request):
     sample = [Combination.parse(text) for text in REGRESSIONS.values()]
-    sample += plan(seed=1, count=6, moving_leader="no")
+    sample += plan(seed=1, count=4, moving_leader="no")
 
     with plain_brokers(broker_image(), tmp_path, count=1, cluster=60) as brokers:
         require_no_faults(brokers, sample, tmp_path, request.node.nodeid)

@@ -12,6 +12,8 @@ from tests.lab.apart.combinations.wire import wait_until
 
 STEPS = 20
 """Before the change of policy, and again after it."""
+BATCH = 100
+"""Well above the 33 commands from which a channel holds acknowledgments back."""
 
 
 def _message_options(case):
@@ -108,6 +110,21 @@ def requeue_batch(case, worker):
     worker.sync()
     if worker.held and case.rng.random() < 0.5:
         worker.settle(Basic.Nack(max(worker.held), multiple=True, requeue=True))
+    else:
+        worker.close()
+
+
+def finish_batch(case, worker):
+    """A worker takes a whole batch, acknowledges each message, and closes at once."""
+    worker.set_prefetch(BATCH)
+    _take_over(case, worker)
+    for _ in range(BATCH):
+        case.publishers[0].publish()
+    _linger(worker, 1, until=lambda: len(worker.held) >= BATCH)
+
+    worker.acknowledge_each()
+    if case.has("batch", "connection"):
+        worker.close_connection()
     else:
         worker.close()
 
@@ -232,6 +249,8 @@ def act(case):
     """The seed gives the same actions on every run, however many random choices each of them then needs."""
     script = random.Random(case.combination.seed)
     _random_steps(case, script)
+    if case.has("batch"):
+        finish_batch(case, case.workers[1])
     if not case.has("policy", "no", "constant"):
         change_policy(case, case.workers[0])
     _random_steps(case, script)

@@ -9,7 +9,7 @@ from pika.spec import Basic, BasicProperties, Channel, Confirm, Tx
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER
 from tests.lab.apart.combinations.features import BODY, LAPS
 from tests.lab.apart.combinations.team import SECOND, SUBSCRIBER
-from tests.lab.apart.combinations.wire import ChannelClosedError
+from tests.lab.apart.combinations.wire import ChannelClosedError, ConnectionClosedError
 
 ROLLED_BACK = "transaction rolled back"
 PARTLY_COMMITTED = "partial tx completion"
@@ -42,6 +42,7 @@ class Client:
     def _open(self):
         self.held = {}
         self.consumers = {}
+        self._has_ignored_cancel = False
         self.wire.open_channel()
         self.wire.call(Tx.Select() if self.transactional else Confirm.Select())
         if self.case.has("prefetch"):
@@ -61,12 +62,19 @@ class Client:
             yield
         except ChannelClosedError as error:
             self.note("loses its channel:", error)
-            if not any(text in str(error) for text in expected):
+            is_disconnected = isinstance(error, ConnectionClosedError)
+            is_undeserved = is_disconnected and not self._has_ignored_cancel
+            if is_undeserved or not any(text in str(error) for text in expected):
                 raise
 
             if self._would_lose_deliveries():
                 self.case.ledger.excuse_outstanding()
-            self._open()
+
+            if is_disconnected:
+                self.wire.cut()
+                self._connect()
+            else:
+                self._open()
 
     def _would_lose_deliveries(self):
         """Automatic acknowledgment gives up what is in flight when a channel ends."""
@@ -84,6 +92,12 @@ class Client:
         with self.surviving():
             self.wire.call(Channel.Close(200, "", 0, 0))
             self._open()
+
+    def close_connection(self):
+        self.note("closes its connection")
+        with self.surviving():
+            self.wire.close()
+            self._connect()
 
     def crash(self):
         if self._would_lose_deliveries():
@@ -141,8 +155,8 @@ class Client:
 
     # -- Consuming --
 
-    def set_prefetch(self):
-        prefetch = self.case.rng.choice([1, 3, 10])
+    def set_prefetch(self, prefetch=None):
+        prefetch = prefetch or self.case.rng.choice([1, 3, 10])
         self.note("sets prefetch", prefetch)
         with self.surviving():
             self.wire.call(Basic.Qos(prefetch_count=prefetch, global_qos=self.case.has("prefetch", "global")))
@@ -162,6 +176,7 @@ class Client:
                 if IN_USE in str(error):
                     del self.consumers[tag]
                 raise
+            self._has_ignored_cancel = False
         return tag in self.running()
 
     def cancel(self):
@@ -185,7 +200,18 @@ class Client:
         self.note("sends", method.NAME, *messages, "with requeue" if getattr(method, "requeue", False) else "")
         self.wire.send(method)
 
-        acknowledged = messages if isinstance(method, Basic.Ack) else []
+        self._conclude(published, messages if isinstance(method, Basic.Ack) else [])
+
+    def acknowledge_each(self):
+        """Sends one acknowledgment for each delivery, faster than the queue can answer them."""
+        held, self.held = self.held, {}
+        self.note("acknowledges each of", *held.values())
+        self.wire.send(*(Basic.Ack(tag) for tag in held))
+
+        results = [self.send(SECOND)] if self.transactional else []
+        self._conclude(results, list(held.values()))
+
+    def _conclude(self, published, acknowledged):
         if self.transactional:
             self.commit(published, acknowledged)
         else:
@@ -216,6 +242,7 @@ class Client:
             self.note("gets Basic.Cancel for", tag)
             assert self.case.ever_has("timeout"), f"the broker canceled consumer {tag} without a timeout"
             consumer.canceled_by = "broker"
+            self._has_ignored_cancel = True
 
     def _take(self, method, properties, auto_ack):
         ledger = self.case.ledger

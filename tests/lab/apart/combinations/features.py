@@ -54,6 +54,7 @@ FEATURES = {
     "auto_ack": _behaviors("no", "yes"),
     "same_tag": _behaviors("no", "yes"),  # a consumer that resumes uses its tag again
     "tx": _behaviors("no", "yes"),
+    "batch": _behaviors("no", "channel", "connection"),  # what a worker closes right after a batch
     "delayed_exchange": _behaviors("no", "yes"),
     "purge": _behaviors("no", "yes"),
     "moving_leader": _behaviors("no", "yes"),

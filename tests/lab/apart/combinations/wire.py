@@ -18,6 +18,10 @@ class ChannelClosedError(Exception):
     """The broker closed the channel, with this text."""
 
 
+class ConnectionClosedError(ChannelClosedError):
+    """The broker closed the whole connection."""
+
+
 def wait_until(holds, describe_failure):
     deadline = time.monotonic() + PATIENCE
     while not holds():
@@ -46,8 +50,14 @@ class Wire:
         """Ends the connection as a killed process does."""
         self._socket.close()
 
-    def send(self, method):
-        self._socket.sendall(frame.Method(self._channel, method).marshal())
+    def close(self):
+        """Ends the connection in order, without closing its channel first."""
+        self._channel = 0
+        self.call(spec.Connection.Close(200, "", 0, 0))
+        self.cut()
+
+    def send(self, *methods):
+        self._socket.sendall(b"".join(frame.Method(self._channel, method).marshal() for method in methods))
 
     def publish(self, exchange, key, body, properties):
         self.send(spec.Basic.Publish(exchange=exchange, routing_key=key))
@@ -79,7 +89,7 @@ class Wire:
     def _receive(self):
         method = self._frame().method
         if isinstance(method, spec.Connection.Close):
-            raise AssertionError(f"the broker closed the connection: {method.reply_text}")
+            raise ConnectionClosedError(method.reply_text)
         if isinstance(method, spec.Channel.Close):
             self.send(spec.Channel.CloseOk())
             raise ChannelClosedError(method.reply_text)
