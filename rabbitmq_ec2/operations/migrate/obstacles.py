@@ -1,12 +1,13 @@
 """Says why a queue's messages stay where they are, and what to do about it."""
 
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
 from rabbitmq_ec2.operations.migrate.delivery_limits import REMEDY, DeliveryLimits, fixed_limit, fixed_limit_obstacle
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
-from rabbitmq_ec2.operations.migrate.shovels import Options, Shovel, Shovels
+from rabbitmq_ec2.operations.migrate.shovels import RECONNECT_SECONDS, Options, Shovel, Shovels
 from rabbitmq_ec2.operations.migrate.sides import Sides
 from rabbitmq_ec2.operations.migrate.view import View
 
@@ -46,6 +47,12 @@ class Obstacles:
         """Whether the queue that the shovel empties holds messages."""
         emptied, _ = shovel.ends(*self._views)
         return bool(emptied.messages.get(shovel.place))
+
+    def watch_for_failures(self) -> None:
+        """Look for a few seconds, because a shovel reports no failure while it tries again."""
+        for _ in range(4 * RECONNECT_SECONDS):
+            time.sleep(0.5)
+            self._failures.update(self._shovels.failures())
 
     def to_starting(self, shovel: Shovel) -> Obstacle | None:
         """Why this shovel could lose messages, and must not exist."""
@@ -96,5 +103,5 @@ class Obstacles:
         return self._shovels.options()
 
     @cached_property
-    def _failures(self) -> Mapping[Shovel, str]:
+    def _failures(self) -> dict[Shovel, str]:
         return self._shovels.failures()

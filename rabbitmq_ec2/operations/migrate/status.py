@@ -82,6 +82,9 @@ def status(
 def _obstacles(migration: Migration, sides: Sides, source: View, target: View) -> list[str]:
     existing = Shovels(sides).there()
     obstacles = Obstacles(migration, sides, source, target)
+    if any(map(obstacles.has_backlog, existing)):
+        obstacles.watch_for_failures()
+
     has_copies = bool(sides.target.ours("parameters", "federation-upstream"))
     intent = Intent(returning=() if has_copies else source.consumers)
 
