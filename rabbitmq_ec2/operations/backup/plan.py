@@ -13,6 +13,7 @@ from rabbitmq_ec2.operations.backup.choice import SEARCHED as SEARCHED
 from rabbitmq_ec2.operations.backup.choice import Choice, choose_backup, choose_message_backup, message_backups
 from rabbitmq_ec2.operations.backup.dead_letters import spare_dead_letters
 from rabbitmq_ec2.operations.backup.expiry import LEASES_API, Lease, leases_of
+from rabbitmq_ec2.operations.backup.full_queues import FullQueue, full_queues
 from rabbitmq_ec2.operations.backup.hash_rings import ring_warnings
 from rabbitmq_ec2.operations.backup.remedies import Remedies
 from rabbitmq_ec2.operations.backup.replay import Replay
@@ -21,6 +22,7 @@ from rabbitmq_ec2.operations.backup.rules import Messages, is_throttled, message
 from rabbitmq_ec2.operations.backup.scope import Scope, queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
 from rabbitmq_ec2.operations.backup.target import Recovery, Target, moves_messages
+from rabbitmq_ec2.operations.backup.transfer import Entry
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
 SEARCHED_FOR_HINT = 10
@@ -46,6 +48,16 @@ class Plan:
     """Whether it reports that an unfinished recovery of the same scope no longer resumes."""
     leases: list[Lease] = field(default_factory=list)
     """The queues in its scope that expire, if it declares them or is about messages, even ones restored before."""
+    failed: list[Entry] = field(default_factory=list)
+    """The definitions among the obstacles."""
+    full: list[FullQueue] = field(default_factory=list)
+    """The queues that end up full unless their consumers run."""
+
+    @property
+    def forwarding(self) -> set[Queue]:
+        """The queues, as the backup names them, that pass their messages on before they expire, to queues with room."""
+        blocked = {job.saved_queue for full in self.full for job in full.feeders}
+        return self.replay.forwarding - blocked if self.replay else set()
 
     @property
     def incomplete(self) -> list[str]:
@@ -68,8 +80,8 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     saved = choice.backup.definitions()
     selected = scope.select(saved)
     difference = target.compare(choice.backup, selected)
-    safe, refused = spare_dead_letters(target, difference.create)
-    plan = Plan(choice.backup, safe, difference.left_out, difference.incomplete + refused)
+    safe, refused = spare_dead_letters(target, difference.create, difference.failed.append)
+    plan = Plan(choice.backup, safe, difference.left_out, difference.incomplete + refused, failed=difference.failed)
 
     messages = message_rule(request, force=target.force, is_own_backup=choice.is_own, is_new=choice.is_new)
     plan.gaps += _unsaved_definitions(choice.backup, scope, scope.route(saved), remedies, messages)
@@ -132,6 +144,9 @@ def _add_messages(
     plan.left_out += [f"messages published after {timestamp(backup.time)}", *replay.left_out]
     plan.obstacles += replay.obstacles
     plan.gaps += replay.gaps
+
+    plan.full = full_queues(replay, target, target.after(plan.create), is_sent=False)
+    plan.warnings += [full.warning for full in plan.full]
 
 
 def _add_leases(plan: Plan, target: Target, selected: Definitions) -> None:

@@ -9,7 +9,6 @@ from rabbitmq_ec2.operations.backup.request import Request, conditional_skips, s
 from rabbitmq_ec2.operations.backup.restore import Result
 from rabbitmq_ec2.operations.backup.rules import Verdict
 from rabbitmq_ec2.operations.backup.stored import timestamp
-from rabbitmq_ec2.operations.backup.target import named
 
 ROUTES = ("queues", "bindings", "policies")
 """The definitions without which a forwarded message is lost. An exchange on its route fails with its bindings."""
@@ -81,14 +80,9 @@ def _safe_to_skip(plan: Plan, result: Result) -> set[Queue]:
     if plan.replay is None:
         return set()
 
-    forwarding = (_filled_temporary(plan.replay, result) & plan.replay.forwarding) - result.unrenewed
-    failures = plan.obstacles + result.refused
-    return {queue for queue in forwarding if not _lacks_route(plan.replay.scope.into or queue[0], failures)}
-
-
-def _lacks_route(vhost: str, failures: list[str]) -> bool:
-    labels = tuple(f"{section}: {named(vhost)} " for section in ROUTES)
-    return any(line.startswith(labels) for line in failures)
+    forwarding = (_filled_temporary(plan.replay, result) & plan.forwarding) - result.at_risk
+    lacking_routes = {item["vhost"] for section, item in plan.failed + result.failed if section in ROUTES}
+    return {queue for queue in forwarding if plan.replay.scope.destination(queue)[0] not in lacking_routes}
 
 
 def _filled_temporary(replay: Replay, result: Result) -> set[Queue]:

@@ -5,16 +5,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from rabbitmq_ec2.cluster.backup.archive import Queue
-from rabbitmq_ec2.cluster.backup.definitions import Definitions
 from rabbitmq_ec2.operations.backup.dead_letters import spare_dead_letters
 from rabbitmq_ec2.operations.backup.expiry import Lease, Renewal
+from rabbitmq_ec2.operations.backup.full_queues import FullQueue, full_queues
 from rabbitmq_ec2.operations.backup.plan import Plan, Request
 from rabbitmq_ec2.operations.backup.replay import Replay
 from rabbitmq_ec2.operations.backup.routes import upstream
 from rabbitmq_ec2.operations.backup.scope import Scope, of_vhost
 from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.backup.target import Target, named
-from rabbitmq_ec2.operations.backup.transfer import Job, describe, restore_definitions, restore_messages
+from rabbitmq_ec2.operations.backup.transfer import Entry, Job, restore_definitions, restore_messages
 from rabbitmq_ec2.settings.ebs import Ebs
 from rabbitmq_ec2.settings.efs import Efs
 
@@ -31,10 +31,12 @@ class Result:
     """As in Plan."""
     unfinished: set[Queue] = field(default_factory=set)
     """The queues, as the backup names them, to which a repeat may still have messages to add."""
-    unrenewed: set[Queue] = field(default_factory=set)
+    at_risk: set[Queue] = field(default_factory=set)
     """The queues, as the backup names them, that may expire before their messages are delivered."""
     sent: set[Job] = field(default_factory=set)
     """The jobs whose last message the cluster has accepted."""
+    failed: list[Entry] = field(default_factory=list)
+    """The definitions that were refused."""
 
 
 def default_mibps(storage: Efs | Ebs) -> float:
@@ -71,12 +73,16 @@ def apply(
     try:
         with renewal:
             if plan.replay:
-                result.refused += _redeclare_expired(plan.replay, target)
+                result.refused += _redeclare_expired(plan.replay, target, result.failed.append)
             for section, items in plan.create.items():
-                safe, unsafe = spare_dead_letters(target, {section: items})  # again: the plan may be minutes old
-                result.refused += unsafe + restore_definitions(target.broker, safe, progress)
+                # Again, because the plan may be minutes old.
+                safe, unsafe = spare_dead_letters(target, {section: items}, result.failed.append)
+                result.refused += unsafe + restore_definitions(target.broker, safe, progress, result.failed.append)
             if plan.replay and plan.replay.jobs:
                 _send(plan.replay, _routable(plan, plan.replay, result), target, result, mibps, say)
+            if plan.replay:
+                full = full_queues(plan.replay, target, target.after(plan.create), is_sent=True)
+                _report_blocked_feeders(plan.replay, full, result)
     finally:
         if plan.replay:
             _report_expiry(plan.replay, renewal.failed, result)
@@ -87,7 +93,7 @@ def apply(
     return result
 
 
-def _redeclare_expired(replay: Replay, target: Target) -> list[str]:
+def _redeclare_expired(replay: Replay, target: Target, failed: Callable[[Entry], None]) -> list[str]:
     """Puts back the queues that were live when planning began, and expired before their first renewal."""
     to_fill = {job.queue for job, _ in replay.jobs}
     at_risk = to_fill & target.queues & {job.queue for job in replay.temporary}
@@ -95,7 +101,7 @@ def _redeclare_expired(replay: Replay, target: Target) -> list[str]:
     refused = []
     for vhost, name in sorted(at_risk):
         if target.queue((vhost, name)) is None:
-            refused += restore_definitions(target.broker, target.select(Scope(vhost, (name,))), lambda _: None)
+            refused += restore_definitions(target.broker, target.select(Scope(vhost, (name,))), lambda _: None, failed)
     return refused
 
 
@@ -141,10 +147,11 @@ def _send(replay: Replay, jobs: list[Job], target: Target, result: Result, mibps
 
 def _routable(plan: Plan, replay: Replay, result: Result) -> list[Job]:
     """The jobs that can start. A delayed message that reached only some of its queues would count as done."""
-    failed = [line for line in plan.obstacles + result.refused if line.startswith("bindings: ")]
+    failed = [item for section, item in plan.failed + result.failed if section == "bindings"]
     wanted, jobs = replay.scope.select(plan.definitions_from.definitions()), []
     for job, left in replay.jobs:
-        if failed and job.exchange and job.exchange in _cut_off(of_vhost(wanted, job.queue[0]), failed):
+        broken = [binding["source"] for binding in failed if binding["vhost"] == job.queue[0]]
+        if broken and job.exchange and job.exchange in upstream(of_vhost(wanted, job.queue[0]), exchanges=broken):
             result.unfinished.add(job.saved_queue)
             result.refused.append(f"messages: {_label(job)} ({left:,} are left: a binding or exchange is missing)")
         else:
@@ -152,11 +159,16 @@ def _routable(plan: Plan, replay: Replay, result: Result) -> list[Job]:
     return jobs
 
 
-def _cut_off(wanted: Definitions, failed: list[str]) -> set[str]:
-    """The exchanges that lead to a binding which one of these lines names."""
-    sources = {f"{describe('bindings', item)} (": item["source"] for item in wanted["bindings"]}
-    broken = [source for label, source in sources.items() if any(line.startswith(label) for line in failed)]
-    return upstream(wanted, exchanges=broken)
+def _report_blocked_feeders(replay: Replay, full: list[FullQueue], result: Result) -> None:
+    blocked = {job: one.queue for one in full for job in one.feeders}
+    for job, destination in blocked.items():
+        result.at_risk.add(job.saved_queue)
+
+        # A new attempt, because a queue that has dropped its messages counts them as restored until it expires.
+        result.gaps.append(
+            f"messages: {named(*job.queue)} (they were added, but expire unless {named(destination[1])} has room when "
+            f"they are due. Start its consumers now; if they do not arrive, run: {replay.command(job, again=True)})"
+        )
 
 
 def _report_expiry(replay: Replay, failed: dict[Lease, float], result: Result) -> None:
@@ -164,7 +176,7 @@ def _report_expiry(replay: Replay, failed: dict[Lease, float], result: Result) -
     for lease, early in failed.items():
         why = "its expiry timer was not restarted, which needs this release's plugin with its compatibility part"
         if lease.queue in jobs and early >= lease.seconds - (lease.forwards_after or 0):
-            result.unrenewed.add(jobs[lease.queue].saved_queue)
+            result.at_risk.add(jobs[lease.queue].saved_queue)
             remedy = f"if it expires with them, run: {replay.command(jobs[lease.queue])}"
             result.gaps.append(f"messages: {named(*lease.queue)} ({why}; {remedy})")
         elif lease.queue in jobs:

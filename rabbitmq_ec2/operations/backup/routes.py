@@ -1,4 +1,4 @@
-"""Follows bindings and alternate exchanges backward, within the definitions of one virtual host."""
+"""Follows bindings and alternate exchanges, within the definitions of one virtual host."""
 
 from collections import defaultdict
 from collections.abc import Collection
@@ -21,6 +21,36 @@ def upstream(definitions: Definitions, *, queues: Collection[str] = (), exchange
         found |= new
         new = {source for name in new for source in sources["exchange", name]} - found
     return found
+
+
+def downstream(definitions: Definitions, exchanges: Collection[str], keys: Collection[str]) -> set[str]:
+    """The queues that a message with one of these routing keys may reach. Without keys, it may have any.
+
+    Only direct exchanges are evaluated. All other types are assumed to match every binding.
+    """
+    declared = {item["name"]: item for item in definitions["exchanges"]}
+    direct = {"amq.direct"} | {name for name, item in declared.items() if item["type"] == "direct"}
+
+    queues: set[str] = set()
+    seen: set[str] = set()
+    waiting = set(exchanges)
+    while waiting:
+        name = waiting.pop()
+        seen.add(name)
+        if not name:
+            queues.update(keys or (item["name"] for item in definitions["queues"]))
+
+        for binding in definitions["bindings"]:
+            has_other_key = bool(keys) and "routing_key" in binding and binding["routing_key"] not in keys
+            if binding["source"] == name and not (name in direct and has_other_key):
+                reached = queues if binding["destination_type"] == "queue" else waiting
+                reached.add(binding["destination"])
+
+        arguments = dict(declared.get(name, {}).get("arguments", ()))
+        if isinstance(alternate := arguments.get("alternate-exchange"), str):
+            waiting.add(alternate)
+        waiting -= seen
+    return queues
 
 
 def with_policy_routes(definitions: Definitions) -> Definitions:

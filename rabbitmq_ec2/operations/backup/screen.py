@@ -113,7 +113,7 @@ def _about_repeats(plan: Plan) -> list[str]:
         "warning: these queues expire or are auto-delete. Once one is gone, a repeat fills it again, and its "
         "messages can arrive twice. In a repeat, leave out those that were filled:"
     )
-    lines = skip_flags(queues & plan.replay.forwarding) + conditional_skips(queues - plan.replay.forwarding)
+    lines = skip_flags(queues & plan.forwarding) + conditional_skips(queues - plan.forwarding)
     return [warning, *_shortened([f"  {line}" for line in lines])]
 
 

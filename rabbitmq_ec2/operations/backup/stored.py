@@ -84,17 +84,22 @@ class Backup:
 
     def message_bytes(self, counts: Mapping[Queue, int]) -> int:
         """The uncompressed size of so many messages of each of these queues, by their average size."""
+        return round(sum(self.average_sizes.get(queue, 0) * count for queue, count in counts.items()))
+
+    @cached_property
+    def average_sizes(self) -> dict[Queue, float]:
+        """The uncompressed bytes of one message with its properties, by queue."""
         with self._open() as file:
             sizes = {member.filename: member.file_size for member in file.infolist()}
             if self.manifest.format == 1:
-                return sizes[archive.MESSAGES] * sum(counts.values()) // max(1, sum(self._counts.values()))
+                return dict.fromkeys(self._counts, sizes[archive.MESSAGES] / max(1, sum(self._counts.values())))
         folders: Counter[str] = Counter()
         for name, size in sizes.items():
             folders[name.rpartition("/")[0]] += size
-        return sum(
-            folders[f"{archive.MESSAGES}/{number}"] * counts.get(queue, 0) // max(1, total)
+        return {
+            queue: folders[f"{archive.MESSAGES}/{number}"] / max(1, total)
             for number, (queue, total) in enumerate(self._counts.items())
-        )
+        }
 
     def marks(self, queue: Queue) -> list[str]:
         """See Manifest.marks."""

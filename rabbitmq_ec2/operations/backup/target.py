@@ -32,7 +32,7 @@ from rabbitmq_ec2.operations.backup.policies import may_match, policy_in
 from rabbitmq_ec2.operations.backup.rules import Definition, definition_rule
 from rabbitmq_ec2.operations.backup.scope import Scope, queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
-from rabbitmq_ec2.operations.backup.transfer import QueueState, describe, filled_queues, state_of
+from rabbitmq_ec2.operations.backup.transfer import Entry, QueueState, describe, filled_queues, state_of
 
 _DELETING = {"expires", "message-ttl", "max-length", "max-length-bytes", "max-age"}
 """Policy keys that can delete messages as soon as they apply."""
@@ -58,6 +58,8 @@ class Difference:
     """The live state takes precedence."""
     incomplete: list[str] = field(default_factory=list)
     """Missing, and impossible or unsafe to create."""
+    failed: list[Entry] = field(default_factory=list)
+    """The objects that `incomplete` describes."""
 
 
 @dataclass(frozen=True)
@@ -195,6 +197,7 @@ class Target:
     def _add(self, found: Difference, section: str, item: Item) -> None:
         if obstacle := self._obstacle(section, item):
             found.incomplete.append(f"{describe(section, item)} ({obstacle})")
+            found.failed.append((section, item))
         elif "user" not in item or self._will_have(item["user"], found.create):
             found.create[section].append(item)
 

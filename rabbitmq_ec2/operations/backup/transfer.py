@@ -45,14 +45,25 @@ _REASONS = {
     "older_plugin": "a node runs an earlier release; finish the deployment first",
 }
 
+Entry = tuple[str, Item]
+"""A definition with its section."""
+
 
 def describe(section: str, item: Item) -> str:
     """An object by its identifying fields only: the others can hold secrets."""
     return printable(f"{section}: {' '.join(str(item[name]) for name in IDENTITY[section] if item[name])}")
 
 
-def restore_definitions(broker: Broker, definitions: Definitions, progress: Callable[[int], None]) -> list[str]:
-    """Returns what the broker refused. A refused batch is repeated object by object, to find the cause."""
+def restore_definitions(
+    broker: Broker,
+    definitions: Definitions,
+    progress: Callable[[int], None],
+    failed: Callable[[Entry], None] = lambda _: None,
+) -> list[str]:
+    """Returns a line for each object that the broker refused, and passes the object to `failed`.
+
+    A refused batch is repeated object by object, to find the cause.
+    """
     refused, path = [], DEFINITIONS_API if broker.has(RESTORE_API) else "definitions"
     for section, items in definitions.items():
         for first in range(0, len(items), BATCH_DEFINITIONS):
@@ -66,6 +77,7 @@ def restore_definitions(broker: Broker, definitions: Definitions, progress: Call
                     # RabbitMQ quotes an invalid parameter, and a shovel's has passwords.
                     why = "invalid, or its plugin is not enabled" if section == "parameters" else reason
                     refused.append(f"{describe(section, item)} ({why})")
+                    failed((section, item))
             progress(len(batch))
     return refused
 
@@ -102,7 +114,8 @@ class QueueState:
     """Whether it has live messages, and drops the oldest when it is full."""
     is_stream: bool = False
     tallies: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
-    is_empty: bool = False
+    messages: int | None = None
+    """Including unacknowledged ones. None if the queue or the plugin does not say."""
 
 
 def state_of(broker: Broker, queue: Queue) -> QueueState | None:
@@ -113,7 +126,7 @@ def state_of(broker: Broker, queue: Queue) -> QueueState | None:
     if "restores" not in found:
         return QueueState({found["backup"]: found["restored"]} if found["backup"] else {}, found["occupied"])
     positions = {key: tally["position"] for key, tally in found["restores"].items()}
-    return QueueState(positions, found["occupied"], found["is_stream"], found["restores"], found.get("messages") == 0)
+    return QueueState(positions, found["occupied"], found["is_stream"], found["restores"], found.get("messages"))
 
 
 @dataclass(frozen=True)
@@ -253,7 +266,7 @@ def _tally(broker: Broker, job: Job) -> Counter[str]:
     state = state_of(broker, job.queue) or QueueState({}, occupied=False)
     position = state.restores.get(job.key, 0)
     return Counter(
-        {"position": position, "added": position, "is_empty": state.is_empty, **state.tallies.get(job.key, {})}
+        {"position": position, "added": position, "is_empty": state.messages == 0, **state.tallies.get(job.key, {})}
     )
 
 

@@ -123,6 +123,30 @@ def test_queues_outlast_a_restore_that_is_longer_than_their_expiry(team: Operato
         time.sleep(0.5)
 
 
+@pytest.mark.parametrize(("kind", "starts_late"), [("quorum", True), ("classic", True), ("quorum", False)])
+def test_the_jobs_of_a_delay_queue_behind_a_full_queue_arrive(team: Operator, kind: str, starts_late: bool) -> None:
+    with team.channel() as channel:
+        channel.queue_declare("jobs", durable=True, arguments={"x-max-length": 5, "x-overflow": "reject-publish"})
+        for body in numbered(8):
+            publish(channel, "jobs", [body])
+            channel.basic_get("jobs")  # unacknowledged messages do not count toward the limit
+        for _ in range(4):
+            delay_as_symfony(channel, b"due", kind)
+        team.save(12)
+    team.lose()
+
+    output = team.run("--messages", code=4)
+
+    assert "Its consumers must run" in output
+    time.sleep(16 if starts_late else 0)
+    arrived = team.received("jobs", 8 if starts_late else 12)
+    if starts_late:
+        assert follow(output) == [0]
+        assert team.received("jobs", 4) == [b"due"] * 4
+    else:
+        assert arrived == [*numbered(8), *[b"due"] * 4]
+
+
 def test_a_queue_returns_with_its_chain_of_exchanges(team: Operator) -> None:
     with team.channel() as channel:
         channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
