@@ -13,8 +13,8 @@ import math
 import re
 import threading
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from queue import SimpleQueue
 from typing import Any
@@ -23,6 +23,10 @@ import pika
 from pika.exceptions import AMQPChannelError, AMQPError, ChannelWrongStateError, ConsumerCancelled
 
 from messaging.endpoints import Endpoints, endpoints_of
+from messaging.failed_deliveries import DELIVERY_COUNT as DELIVERY_COUNT
+from messaging.failed_deliveries import REMEMBERED_REDELIVERIES as REMEMBERED_REDELIVERIES
+from messaging.failed_deliveries import FailedDeliveries
+from messaging.forwarding import Forwarder
 from messaging.held_messages import Hold
 from messaging.message import CREATED_AT, Message
 from messaging.metrics import STALLED
@@ -46,9 +50,11 @@ BEFORE_TIMEOUT = 0.75
 """The share of a shorter timeout after which they return, once the consumer has met it."""
 IDLE_SECONDS = 5
 """A consumer that gets no message for so long after reconnecting is no longer stuck on an earlier one."""
-
-DELIVERY_COUNT = "x-delivery-count"
-REMEMBERED_REDELIVERIES = 10_000
+PROMPT_RETURNS = 16
+"""A channel holds returns back beyond 32 pending commands, and forgets them when it closes (rabbit_fifo_client.erl).
+Acknowledgments may take the other half."""
+RETURN_SECONDS = 2
+"""Time for the queue to commit the first returns, which releases the rest. AMQP has no reply to wait for."""
 
 
 class Consumer:
@@ -156,6 +162,7 @@ class Pool:
         self.stuck_since = math.inf
         """The same for messages that an earlier connection left unfinished, until any message is finished."""
         self.hold_seconds: float = HOLD_SECONDS
+        self.failures = FailedDeliveries()
         self.size = size
         self._name = name
         self._began: dict[int, float] = {}
@@ -184,6 +191,7 @@ class Pool:
         successor = Pool(self.size, self._name)
         successor.connected_at, successor.stuck_since = self.connected_at, self.stuck_since
         successor.hold_seconds = self.hold_seconds
+        successor.failures = self.failures
         return successor
 
     def end(self) -> None:
@@ -204,9 +212,6 @@ class Pool:
 class Session:
     """Serves one connection. Only `_work` runs in the pool's threads; everything else in the one that calls `serve`."""
 
-    _redeliveries: OrderedDict[tuple[str, str], int] = OrderedDict()
-    """For queues that do not count deliveries: how often this process saw a message again."""
-
     def __init__(
         self, parameters: pika.URLParameters, queue: str, worker: Worker, pool: Pool, stop: threading.Event
     ) -> None:
@@ -219,6 +224,7 @@ class Session:
         self._window = Window(pool.size)
         self._connection: Any = pika.BlockingConnection(parameters)
         self._channel: Any = self._connection.channel()
+        self._forwarder = Forwarder(self._channel, parameters)
         deliver_undecodable(self._channel)
 
     def serve(self, prefetch: int, grace_seconds: float, is_outdated: Callable[[], bool] = lambda: False) -> None:
@@ -270,18 +276,34 @@ class Session:
     def _close(self) -> None:
         pool = self._pool
         pool.stuck_since, pool.held_since = min(pool.stuck_since, pool.busy_since), math.inf
+        for delivery in self._window.unfinished():
+            pool.failures.add(delivery.message)
+
         if self._channel.is_open:
-            for tag in self._window.blameless():  # closing would count a failed delivery for each
-                self._channel.basic_nack(tag, requeue=True)
+            self._return_blameless()
         if self._connection.is_open:
             self._connection.close()
+
+    def _return_blameless(self) -> None:
+        """Closing the channel would count a failed delivery for each."""
+        tags = self._window.blameless()
+        for tag in tags:
+            self._channel.basic_nack(tag, requeue=True)
+
+        if len(tags) > PROMPT_RETURNS and not self._channel.consumer_tags:
+            self._connection.sleep(RETURN_SECONDS)
 
     def _on_cancel(self, _method: Any) -> None:
         self._cancelled = True
 
     def _on_message(self, _channel: Any, method: Any, properties: Any, body: bytes) -> None:
         message = self._message(method, properties, body)
-        delivery = Delivery(message, self._queue, getattr(properties, "decode_error", ""), Hold())
+        if failures := self._pool.failures.count(message):
+            message = replace(message, delivery_count=failures)
+
+        self._forwarder.note_delivery()
+        decode_error = getattr(properties, "decode_error", "")
+        delivery = Delivery(message, self._queue, decode_error, Hold(), self._forwarder.forward)
         self._window.add(method.delivery_tag, method.consumer_tag, delivery)
         self._dispatch()
 
@@ -304,8 +326,11 @@ class Session:
             log.info("queue %s: message %s will be redelivered: connection lost", self._queue, delivery.message.id)
 
     def _settle(self, tag: int, decision: Decision) -> None:
-        self._window.finish(tag, is_held=decision.settlement is Settlement.HOLD)
-        if decision.settlement is Settlement.HOLD:
+        # While stopping, `_close` returns it. Before the cancel it could be delivered again, and pika would reject it.
+        waits_for_close = decision.settlement is Settlement.GIVE_BACK and self._stop.is_set()
+        is_held = decision.settlement is Settlement.HOLD or waits_for_close
+        self._window.finish(tag, is_held=is_held)
+        if is_held:
             return
         if decision.settlement is Settlement.ACKNOWLEDGE:
             self._pool.stuck_since = math.inf
@@ -315,11 +340,13 @@ class Session:
             self._settle_now(tag, decision.settlement)
 
     def _settle_now(self, tag: int, settlement: Settlement) -> None:
-        self._window.remove(tag)
+        message = self._window.remove(tag).message
         match settlement:
             case Settlement.ACKNOWLEDGE:
+                self._pool.failures.forget(message)
                 self._channel.basic_ack(tag)
             case Settlement.TRY_AGAIN:
+                self._pool.failures.add(message)
                 self._channel.basic_reject(tag, requeue=True)
             case Settlement.GIVE_BACK:
                 self._channel.basic_nack(tag, requeue=True)
@@ -329,9 +356,6 @@ class Session:
         created_at = headers.get(CREATED_AT)
         if not isinstance(created_at, int):
             created_at = properties.timestamp * 1000 if properties.timestamp is not None else None
-        failed = headers.get(DELIVERY_COUNT)
-        if not (method.redelivered and isinstance(failed, int) and 0 <= failed < 2**31):  # producers can set it too
-            failed = self._redelivery(properties.message_id) if method.redelivered else 0
         return Message(
             id=text(properties.message_id),
             body=body,
@@ -341,19 +365,6 @@ class Session:
             created_at_ms=created_at,
             exchange=text(method.exchange),
             routing_key=text(method.routing_key),
-            delivery_count=failed,
             redelivered=method.redelivered,
             properties={name: getattr(properties, name) for name in COPIED},
         )
-
-    def _redelivery(self, message_id: str | None) -> int:
-        """For a queue that does not count: how often this process has seen the message again."""
-        place = (self._queue, message_id or "")
-        count = self._redeliveries.get(place, 0) + 1
-        if count == 1:
-            log.warning("queue %s does not count deliveries: is it a quorum queue?", self._queue)
-        self._redeliveries[place] = count
-        self._redeliveries.move_to_end(place)
-        if len(self._redeliveries) > REMEMBERED_REDELIVERIES:
-            self._redeliveries.popitem(last=False)
-        return count

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from messaging.message import Message
-from messaging.publishing import Fate, Publisher, copy_of, headers_to_copy
+from messaging.publishing import Fate, Forward, Publisher, copy_of, headers_to_copy, publish_one
 
 log = logging.getLogger("messaging.worker")
 
@@ -48,7 +48,7 @@ class DelayedRetries:
         channel.exchange_declare(self.exchange, "x-delayed-message", durable=True, arguments=delayed)
         channel.queue_bind(queue, self.exchange, queue)
 
-    def accept(self, message: Message, queue: str) -> bool:
+    def accept(self, message: Message, queue: str, forward: Forward = publish_one) -> bool:
         """Whether the broker has confirmed the copy that comes later. Only then acknowledge the message."""
         seconds = self.delays_seconds[min(message.delivery_count, len(self.delays_seconds) - 1)]
         seconds *= random.uniform(1 - JITTER, 1 + JITTER)  # noqa: S311
@@ -56,7 +56,7 @@ class DelayedRetries:
         headers = {**headers_to_copy(message), **{PREFIX + name: value for name, value in about.items()}}
         copy = copy_of(message, self.exchange, queue, {**headers, DELAY: int(seconds * 1000)})
         # Nobody knows yet where it will go; some versions of the plugin return each mandatory message.
-        [receipt] = self.publisher.publish([replace(copy, mandatory=False)])
+        receipt = forward(self.publisher, replace(copy, mandatory=False))
         if receipt.fate is not Fate.CONFIRMED:
             log.warning("message %s is requeued to %s without delay: %s", message.id, queue, receipt.reason)
         return receipt.fate is Fate.CONFIRMED

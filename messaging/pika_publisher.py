@@ -141,7 +141,7 @@ class Link:
             if self.lost:
                 batch.settle(index, Receipt(Fate.UNKNOWN, self.lost))
                 continue
-            properties = _properties(message)
+            properties = amqp_properties(message)
             if problem := encoding_problem(properties, self._connection.params.frame_max):
                 batch.settle(index, Receipt(Fate.UNROUTABLE, problem))
                 continue
@@ -206,7 +206,13 @@ class Link:
         self._ready.set()
 
 
-def _properties(message: Outgoing) -> pika.BasicProperties:
+def is_over_budget(receipt: Receipt) -> bool:
+    """Whether the cluster refused the message because of the team's `max_bytes`."""
+    return _OVER_BUDGET in receipt.reason
+
+
+def amqp_properties(message: Outgoing) -> pika.BasicProperties:
+    """The properties in pika's form, with persistent delivery."""
     seconds = message.created_at_ms // 1000 if message.created_at_ms is not None else None
     fields: dict[str, Any] = {
         "message_id": message.message_id,
@@ -266,7 +272,7 @@ class PikaPublisher:
                 if receipts[index].fate is Fate.UNKNOWN:
                     known = missing.get(message.exchange) or full.get(_place(message))
                     receipts[index] = known or self._alone(message, deadline)
-                    if _OVER_BUDGET in receipts[index].reason:
+                    if is_over_budget(receipts[index]):
                         full[_place(message)] = receipts[index]
                     if "NOT_FOUND" in receipts[index].reason:
                         missing[message.exchange] = receipts[index]
@@ -275,6 +281,13 @@ class PikaPublisher:
     def connection_problem(self) -> str:
         """Connects if necessary. Why that failed; empty if there is a connection."""
         return self._connected(time.monotonic() + self._confirm_seconds)[1]
+
+    def connects_like(self, other: pika.URLParameters) -> bool:
+        """Whether these parameters have one of its addresses, its virtual host and its login."""
+        return any(
+            all(getattr(own, name) == getattr(other, name) for name in ("host", "port", "virtual_host", "credentials"))
+            for own in self._endpoints.parameters(self._name, self._confirm_seconds)
+        )
 
     def close(self) -> None:
         """Close the connection. What is in flight becomes `Fate.UNKNOWN`."""

@@ -1,6 +1,6 @@
 """What a publisher promises, whatever carries it."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Protocol
@@ -103,6 +103,16 @@ class Publisher(Protocol):
         Between messages of one call nothing is promised about the order in which queues get them if some fail.
         """
         ...
+
+
+Forward = Callable[[Publisher, Outgoing], Receipt]
+"""Publishes the dead letter or the retry that replaces a delivery."""
+
+
+def publish_one(publisher: Publisher, message: Outgoing) -> Receipt:
+    """The `Forward` of a delivery that has no channel to fall back on."""
+    [receipt] = publisher.publish([message])
+    return receipt
 
 
 def outgoing(event: Event, sequence: int | None = None) -> Outgoing:

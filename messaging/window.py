@@ -83,9 +83,11 @@ class Window:
         else:
             self._held.pop(tag, None)
 
-    def remove(self, tag: int) -> None:
-        """Note that a delivery is settled."""
-        self._counts[self._entries.pop(tag).consumer] -= 1
+    def remove(self, tag: int) -> Delivery:
+        """Note that a delivery is settled, and return it."""
+        entry = self._entries.pop(tag)
+        self._counts[entry.consumer] -= 1
+        return entry.delivery
 
     def pause(self, most: float) -> float:
         """Seconds until a held message is due."""
@@ -111,6 +113,10 @@ class Window:
     def blameless(self) -> list[int]:
         """The tags of deliveries that are held or have not begun, oldest first."""
         return sorted(self._waiting | self._held.keys())
+
+    def unfinished(self) -> list[Delivery]:
+        """The deliveries that are in their first attempt, or have failed and are not rejected yet."""
+        return [self._entries[tag].delivery for tag in self._entries.keys() - self.blameless()]
 
     def _candidates(self) -> set[int]:
         if self._concurrency == 1 and self._waiting and not self._entries[min(self._waiting)].hold.is_suspect:

@@ -20,7 +20,7 @@ from messaging.inbox import Outcome
 from messaging.message import Identify, Message, id_from_property, identified
 from messaging.metrics import DEAD_LETTERED, LoggedMetrics, Metrics
 from messaging.properties import UNENCODABLE, trimmed
-from messaging.publishing import Fate, Publisher, copy_of, headers_to_copy
+from messaging.publishing import Fate, Forward, Publisher, copy_of, headers_to_copy, publish_one
 from messaging.retries import OUTAGE_PAUSE_SECONDS, Backoff, is_inconclusive, is_infrastructure, is_temporary
 from messaging.tracing import processing
 
@@ -63,6 +63,7 @@ class Delivery:
     """Why the message's properties could not be read."""
     hold: Hold | None = field(default=None, compare=False)
     """Given by a caller that schedules further attempts itself. Without it, `Worker.handle` waits."""
+    forward: Forward = field(default=publish_one, compare=False, repr=False)
 
 
 PREFIX = "x-failed-"
@@ -103,7 +104,7 @@ class DeadLetters:
             headers = original if budget is None else trimmed(original, budget)
             headers = headers | {PREFIX + name: value for name, value in about.items()}
             copy = copy_of(message, self.exchange, self.routing_key or delivery.queue, headers)
-            [receipt] = self.publisher.publish([copy])
+            receipt = delivery.forward(self.publisher, copy)
             if not receipt.reason.startswith(UNENCODABLE):
                 break
             about = {name: value[:255] if isinstance(value, str) else value for name, value in about.items()}
@@ -228,7 +229,8 @@ class Worker:
                 raise
             log.exception("%s: message %s, attempt %d", self._consumer, delivery.message.id, failed + 1)
             has_attempts = failed + 1 < self._policy.attempts
-            if has_attempts and self._retries and self._retries.accept(delivery.message, delivery.queue):
+            retries = self._retries if has_attempts else None
+            if retries and retries.accept(delivery.message, delivery.queue, delivery.forward):
                 return Decision(Settlement.ACKNOWLEDGE)
             if has_attempts and not is_blamed:
                 return Decision(Settlement.TRY_AGAIN, self._policy.backoff.delay(failed))

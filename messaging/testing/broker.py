@@ -1,7 +1,8 @@
 """A broker in this process: queues that redeliver, confirms, returns, and a list of everything that was published.
 
 Like RabbitMQ, it keeps a message in its queue until it is acknowledged. When the message is rejected or its connection
-is lost, it comes back at the front, with a count. When no queue takes a message, the publisher gets it back.
+is lost, it comes back with a count, behind earlier returns and ahead of all others. When no queue takes a message, the
+publisher gets it back. messaging/tests/broker_contract.py compares it with the quorum queues of RabbitMQ 4.3.
 """
 
 import itertools
@@ -27,7 +28,7 @@ class FakeBroker:
     queues: dict[str, deque[Message]] = field(default_factory=lambda: defaultdict(deque))
     unacknowledged: dict[int, tuple[str, Message, str]] = field(default_factory=dict)
     published: list[Outgoing] = field(default_factory=list)
-    """All that was routed, in order, copies included."""
+    """All that was routed and confirmed, in order, copies included."""
     down: bool = False
     """While set, nothing is confirmed, and nothing is taken."""
     full: set[str] = field(default_factory=set)
@@ -56,13 +57,13 @@ class FakeBroker:
         if decision.settlement is Settlement.ACKNOWLEDGE:
             return
         counted = decision.settlement is Settlement.TRY_AGAIN
-        self.queues[queue].appendleft(_again(message, counted=counted))
+        self._requeue(queue, message, counted=counted)
 
     def lose_connection(self, connection: str = "") -> None:
         """Everything that this connection has not acknowledged is delivered again."""
         lost = {tag: taken for tag, taken in self.unacknowledged.items() if taken[2] == connection}
-        for tag, (queue, message, _) in reversed(lost.items()):
-            self.queues[queue].appendleft(_again(message, counted=True))
+        for tag, (queue, message, _) in lost.items():
+            self._requeue(queue, message, counted=True)
             del self.unacknowledged[tag]
 
     def rest(self) -> None:
@@ -76,6 +77,10 @@ class FakeBroker:
         """The ids of what was published, in order."""
         return [message.message_id for message in self.published if exchange in (None, message.exchange)]
 
+    def _requeue(self, queue: str, message: Message, *, counted: bool) -> None:
+        returned = list(itertools.takewhile(lambda each: each.redelivered, self.queues[queue]))
+        self.queues[queue].insert(len(returned), _again(message, counted=counted))
+
     def _publish(self, message: Outgoing) -> Receipt:
         if self.down:
             return Receipt(Fate.UNKNOWN, "the broker is down")
@@ -83,14 +88,18 @@ class FakeBroker:
             return Receipt(Fate.UNROUTABLE, problem)
         queues = self.bindings.get((message.exchange, message.routing_key), [self.elsewhere] if self.elsewhere else [])
         if not queues:
-            return Receipt(Fate.UNROUTABLE, "312 NO_ROUTE")
+            is_dropped = not message.mandatory and any(exchange == message.exchange for exchange, _ in self.bindings)
+            return Receipt(Fate.CONFIRMED) if is_dropped else Receipt(Fate.UNROUTABLE, "312 NO_ROUTE")
+
+        for queue in queues:
+            if queue not in self.full | self.silent:
+                self.queues[queue].append(received(message))
+
         if self.full & set(queues):
             return Receipt(Fate.NACKED, "queue full")
         if self.silent & set(queues):
             return Receipt(Fate.UNCONFIRMED, "no confirm")
         self.published.append(message)
-        for queue in queues:
-            self.queues[queue].append(received(message))
         return Receipt(Fate.CONFIRMED)
 
 
@@ -110,4 +119,10 @@ def received(message: Outgoing) -> Message:
 
 
 def _again(message: Message, *, counted: bool) -> Message:
-    return replace(message, redelivered=True, delivery_count=message.delivery_count + counted)
+    returns = message.headers.get("x-acquired-count", 0) if message.redelivered else 0
+    failures = message.delivery_count + counted
+
+    headers = {**message.headers, "x-acquired-count": returns + 1}
+    if failures:
+        headers["x-delivery-count"] = failures
+    return replace(message, redelivered=True, delivery_count=failures, headers=headers)

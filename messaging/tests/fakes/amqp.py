@@ -260,8 +260,8 @@ class Connection:
         self._settle(method.delivery_tag, Settlement.TRY_AGAIN)
 
     def _on_basic_nack(self, _: int, method: Any) -> None:
-        # Those that come first go back last, and so to the front of the queue.
-        for tag in sorted(self._tags, reverse=True) if method.multiple else [method.delivery_tag]:
+        last = method.delivery_tag or self._delivered
+        for tag in [tag for tag in self._tags if tag <= last] if method.multiple else [last]:
             self._settle(tag, Settlement.GIVE_BACK)
 
     def _settle(self, tag: int, settlement: Settlement) -> None:
@@ -288,6 +288,7 @@ class Connection:
             body,
             properties.message_id or "",
             headers=properties.headers or {},
+            mandatory=method.mandatory,
             properties={name: getattr(properties, name) for name in COPIED},
         )
         with self._server.lock:
@@ -315,9 +316,8 @@ class Connection:
             self._delivered += 1
             self._tags[self._delivered] = tag
             message = delivery.message
-            count = {"x-delivery-count": message.delivery_count} if message.redelivered else {}
             properties = message.properties.get("encoded") or spec.BasicProperties(
-                **{"message_id": message.id, **message.properties}, headers={**message.headers, **count}
+                **{"message_id": message.id, **message.properties}, headers=dict(message.headers)
             )
             deliver = spec.Basic.Deliver(
                 self._consumer, self._delivered, message.redelivered, message.exchange, message.routing_key

@@ -1,0 +1,49 @@
+"""Counts a message's failed deliveries. A redelivery alone proves none: held messages return to their queue too.
+
+A quorum queue counts rejections and lost consumers. Since RabbitMQ 4.3 it does not count a consumer timeout, and a
+classic queue counts nothing, so a consumer also remembers the failures that it has seen itself.
+"""
+
+from collections import OrderedDict
+
+from messaging.message import Message
+
+DELIVERY_COUNT = "x-delivery-count"
+REMEMBERED_REDELIVERIES = 10_000
+"""Messages. This bounds the memory for those that another consumer has finished."""
+
+
+class FailedDeliveries:
+    """The counts of one consumer, across its connections. Only the connection's thread may use it."""
+
+    def __init__(self) -> None:
+        self._seen: OrderedDict[tuple[str, int], int] = OrderedDict()
+
+    def count(self, message: Message) -> int:
+        """The failures before this delivery."""
+        if not message.redelivered:
+            return 0  # a producer or a shovel can set the header too
+
+        reported = message.headers.get(DELIVERY_COUNT)
+        if not (isinstance(reported, int) and 0 <= reported < 2**31):
+            reported = 0
+        return max(reported, self._seen.get(_key(message), 0))
+
+    def add(self, message: Message) -> None:
+        """Note that this delivery failed, or never finished."""
+        key = _key(message)
+        self._seen[key] = message.delivery_count + 1
+        self._seen.move_to_end(key)
+
+        if len(self._seen) > REMEMBERED_REDELIVERIES:
+            self._seen.popitem(last=False)
+
+    def forget(self, message: Message) -> None:
+        """Call it when the message is acknowledged, so that a replay starts at zero."""
+        if message.redelivered:
+            self._seen.pop(_key(message), None)
+
+
+def _key(message: Message) -> tuple[str, int]:
+    # The body distinguishes messages that have no ID property.
+    return message.id, hash(message.body)

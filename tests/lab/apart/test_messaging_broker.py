@@ -1,0 +1,143 @@
+"""The messaging library on a real broker: the fake's contract, and the cases that the fake does not model."""
+
+import threading
+import time
+from uuid import uuid4
+
+import pytest
+
+from messaging.errors import RejectedError, UnavailableError
+from messaging.inbox import Outcome
+from messaging.publishing import Fate, Outgoing
+from messaging.tests.broker_contract import BINDINGS, QUEUES, BrokerContract, Client, Handler
+from messaging.tests.waiting import eventually
+from tests.lab.apart.brokers import AMQP, broker_image, plain_brokers
+
+pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("messaging broker")]
+
+CLASSIC = {"x-queue-type": "classic"}
+FULL = {**CLASSIC, "x-max-length": 0, "x-overflow": "reject-publish"}
+
+
+@pytest.fixture(scope="module")
+def brokers(tmp_path_factory):
+    with plain_brokers(broker_image(), tmp_path_factory.mktemp("brokers"), count=1, cluster=88) as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def stock(tmp_path_factory):
+    with plain_brokers(broker_image(), tmp_path_factory.mktemp("stock"), count=1, plugins=(), cluster=89) as found:
+        yield found
+
+
+def new_team(brokers, arguments=None):
+    """`arguments` are by queue name."""
+    vhost = uuid4().hex
+    brokers.api("PUT", f"vhosts/{vhost}", {})
+    client = Client(f"amqp://guest:guest@127.0.0.1:{brokers.port(AMQP)}/{vhost}")
+
+    with client.channel() as channel:
+        for queue in QUEUES:
+            channel.queue_declare(queue, durable=True, arguments={"full": FULL, **(arguments or {})}.get(queue))
+        for (exchange, key), queues in BINDINGS.items():
+            channel.exchange_declare(exchange, durable=True)
+            for queue in queues:
+                channel.queue_bind(queue, exchange, key)
+    return client
+
+
+def exceed_budget(brokers, client):
+    """The team stays over it, whatever is consumed from `orders`."""
+    with client.channel() as channel:
+        channel.queue_declare("ballast", durable=True)
+    brokers.api("PUT", f"vhosts/{client.url.rpartition('/')[2]}", {"tags": "max-bytes=10"})
+    eventually(lambda: is_refused(client) or time.sleep(0.5))
+
+
+def is_refused(client):
+    return client.publish(Outgoing("", "ballast", b"x" * 100, "probe")) == [Fate.NACKED]
+
+
+class TestRabbitMq(BrokerContract):
+    @pytest.fixture(params=["brokers", "stock"])
+    def client(self, request):
+        return new_team(request.getfixturevalue(request.param))
+
+
+@pytest.mark.parametrize("headers", [{}, {"x-acquired-count": 1}, {"x-delivery-count": 1}])
+def test_a_failing_message_ends_on_a_classic_queue_whatever_counts_it_carries(brokers, headers):
+    client = new_team(brokers, {"orders": CLASSIC})
+    client.send(1, headers=headers)
+    handler = Handler(ValueError)
+
+    with client.consuming(handler):
+        client.drain("orders.dead", 1)
+
+    assert handler.counts == [0, 1, 2]
+
+
+@pytest.mark.parametrize("arguments", [CLASSIC, {"x-consumer-timeout": 1000}])
+def test_an_outage_counts_nothing_on_a_classic_queue_or_with_a_short_timeout(brokers, monkeypatch, arguments):
+    if arguments is CLASSIC:
+        monkeypatch.setattr("messaging.consumer.HOLD_SECONDS", 0.1)
+    client = new_team(brokers, {"orders": arguments})
+    client.send(1)
+    handler = Handler(UnavailableError)
+
+    with client.consuming(handler):
+        eventually(lambda: sum(message.redelivered for message in handler.tried) > 20 or any(handler.counts))
+
+    assert set(handler.counts) == {0}
+
+
+def test_a_message_that_hangs_its_handler_ends_although_the_broker_counts_no_timeout(brokers):
+    client = new_team(brokers, {"orders": {"x-consumer-timeout": 1000}})
+    client.send(1)
+    hang = threading.Event()
+
+    with client.consuming(lambda _: hang.wait() and Outcome.PROCESSED):
+        [letter] = client.drain("orders.dead", 1)
+        hang.set()
+
+    assert "without any result" in letter.headers["x-failed-reason"]
+
+
+@pytest.mark.parametrize(("error", "delays"), [(RejectedError, ()), (ValueError, (0.2,))])
+def test_a_consumer_over_its_budget_works_off_its_backlog(brokers, caplog, error, delays):
+    client = new_team(brokers)
+    client.send(200)
+    exceed_budget(brokers, client)
+    good, bad = Handler(None), Handler(error)
+
+    with client.consuming(lambda message: good(message) if int(message.id) % 5 else bad(message), delays=delays):
+        eventually(lambda: len(good.done) == 160 and client.ready("orders.dead") >= 40)
+        assert is_refused(client)
+
+    assert (client.ready("orders"), client.ready("orders.dead")) == (0, 40)
+    assert "without delay" not in caplog.text
+    letters = client.drain("orders.dead", 40)
+    assert sorted(int(letter.message_id) for letter in letters) == list(range(0, 200, 5))
+    routes = {(letter.headers["x-failed-exchange"], letter.headers["x-failed-routing-key"]) for letter in letters}
+    assert routes == {("shop", "order.paid")}
+
+
+@pytest.mark.parametrize("obstacle", ["full", "deleted", "other virtual host"])
+def test_over_the_budget_a_letter_that_has_no_place_stays_in_its_queue(brokers, obstacle):
+    client = new_team(brokers, {"orders.dead": FULL} if obstacle == "full" else {})
+    destination = new_team(brokers) if obstacle == "other virtual host" else client
+    client.send(2)
+    exceed_budget(brokers, destination)
+    handler = Handler(RejectedError)
+
+    def process(message):
+        if obstacle == "deleted" and message.id == "1":
+            with client.channel() as channel:
+                channel.queue_delete("orders.dead")
+        return handler(message)
+
+    with client.consuming(process, publisher_url=destination.url, concurrency=1):
+        eventually(lambda: len(handler.tried) > 8)
+
+    assert not any(message.redelivered for message in handler.tried), "the consumer lost its channel"
+    eventually(lambda: client.ready("orders") == (1 if obstacle == "deleted" else 2))
