@@ -160,7 +160,8 @@ def _routable(plan: Plan, replay: Replay, result: Result) -> list[Job]:
 
 
 def _report_blocked_feeders(replay: Replay, full: list[FullQueue], result: Result) -> None:
-    blocked = {job: one.queue for one in full for job in one.feeders}
+    # An unfinished queue has its remedy already, and following two would add its messages twice.
+    blocked = {job: one.queue for one in full for job in one.feeders if job.saved_queue not in result.unfinished}
     for job, destination in blocked.items():
         result.at_risk.add(job.saved_queue)
 

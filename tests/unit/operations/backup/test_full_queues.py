@@ -86,6 +86,14 @@ def test_consumers_that_keep_up_let_the_restore_complete(cluster, restore, broke
     assert restore("--messages", declare(cluster, {"x-max-length": 3}), "--yes").code == 0
 
 
+def test_a_delay_queue_that_was_not_filled_gets_only_one_remedy(cluster, restore, broker):
+    broker.full = {ORDERS}
+
+    done = restore("--messages", declare(cluster, {"x-max-length": 1}), "--yes")
+
+    assert (len(done.refused), done.gaps) == (1, [])
+
+
 def test_the_printed_command_adds_only_the_expired_messages(cluster, restore, broker):
     [gap] = restore("--messages", declare(cluster, {"x-max-length": 3}), "--yes").gaps
 
