@@ -14,8 +14,8 @@ class Intent:
 
     unconsumed: Mapping[Place, Direction] = field(default_factory=dict)
     """Where these queues' messages go while they have no consumer on either cluster."""
-    arriving: Collection[Place] = ()
-    """Their consumers are about to connect to the target, where a shovel would lock out an exclusive one."""
+    moving: Mapping[Place, Direction] = field(default_factory=dict)
+    """The way that these queues' consumers are going. An opposite shovel would lock out an exclusive one."""
     returning: Collection[Place] = ()
     """The target's messages belong to the source's consumers. In other queues, they may be federated copies."""
 
@@ -33,7 +33,7 @@ def direction(place: Place, source: View, target: View, current: Direction | Non
     elif place in intent.unconsumed:
         wanted = intent.unconsumed[place]
     else:
-        wanted = None if current == "back" and place in intent.arriving else current
+        wanted = current if intent.moving.get(place, current) == current else None
 
     emptied = source if wanted == "forward" else target
     queue = emptied.queues.get(place)

@@ -92,7 +92,20 @@ def patiently(work: Callable[[], object]) -> None:
 
 def forward_intent(migration: Migration, absent: Collection[str], arriving: Collection[Place] = ()) -> Intent:
     """The `absent` services have moved, so their messages follow although they have no consumer."""
-    return Intent(unconsumed=dict.fromkeys(queues_of(migration, absent), "forward"), arriving=arriving)
+    return Intent(
+        unconsumed=dict.fromkeys(queues_of(migration, absent), "forward"), moving=dict.fromkeys(arriving, "forward")
+    )
+
+
+def back_intent(migration: Migration, absent: Collection[str], wave: Wave) -> Intent:
+    """A backlog waits for its consumers, because it could fill the source's queue and stop the publishers there."""
+    queues = wave.queues()
+    return Intent(
+        unconsumed={place: "back" for place in queues_of(migration, absent) if place in queues},
+        moving=dict.fromkeys(queues, "back"),
+        # What the wave has published on the target may be for consumers that never left the source.
+        returning={*queues, *wave.fed},
+    )
 
 
 @contextmanager
@@ -135,8 +148,7 @@ class Move:
         if towards == "target":
             self._intent = forward_intent(migration, absent, arriving=battery.queues())
         else:
-            # What the wave has published on the target may be for consumers that never left the source.
-            self._intent = Intent(dict.fromkeys(battery.queues(), "back"), returning={*battery.queues(), *battery.fed})
+            self._intent = back_intent(migration, absent, battery)
         self._back_since: float | None = None
         self._acknowledged: dict[Place, int] = {}
         """The counts of the target's queues once only shovels consumed them."""

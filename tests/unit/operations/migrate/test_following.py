@@ -63,11 +63,12 @@ def test_a_shovel_does_not_pause_once_its_service_is_absent():
     assert not pair.definition()["src-consumer-args"][PAUSES]
 
 
-def test_a_back_shovel_makes_way_for_an_exclusive_consumer():
+@pytest.mark.parametrize(("way", "opposite"), [("forward", "back"), ("back", "forward")])
+def test_the_opposite_shovel_makes_way_for_an_exclusive_consumer(way, opposite):
     pair = FakePair()
-    pair.follow(unconsumed={PLACE: "back"})
-    assert pair.shovels() == ["back q"]
-    pair.follow(arriving=[PLACE])
+    pair.follow(unconsumed={PLACE: opposite})
+    assert pair.shovels() == [f"{opposite} q"]
+    pair.follow(moving={PLACE: way})
     assert pair.shovels() == []
 
 
