@@ -207,3 +207,49 @@ def unlimited_prefetch():
     for _ in range(2100):
         one.basic_publish("", "many", "x")
     return f"Gets {len(take(one, 'many', 5, auto_ack=False)):,}"
+
+
+@scenario
+def soft_limit():
+    """A queue of length 10 rejects publishes"""
+    one = channel("soft", **{"x-max-length": 10, "x-overflow": "reject-publish"})
+    one.confirm_delivery()
+
+    def accepts():
+        one.connection.sleep(0.3)  # for the queue to tell its publisher
+        try:
+            one.basic_publish("", "soft", "x")
+        except NackError:
+            return False
+        return True
+
+    taken = sum(accepts() for _ in range(13))
+    left = taken
+    while left and not accepts():
+        one.basic_get("soft", auto_ack=True)
+        left -= 1
+    return f"Takes {taken}, resumes at {left}"
+
+
+def verdict(*acts):
+    return ", ".join(sorted({"Accepts" if refusal(act) == "accepted" else "Refuses" for act in acts}))
+
+
+@scenario
+def redeclaration():
+    """A durable queue is redeclared as exclusive or transient"""
+    channel("lasting")
+    return verdict(
+        lambda: channel().queue_declare("lasting", exclusive=True),
+        lambda: channel().queue_declare("lasting", durable=False),
+    )
+
+
+@scenario
+def unchecked_priority():
+    """`x-max-priority` is invalid, or changed in a redeclaration"""
+    channel("ranked", **{"x-max-priority": 3})
+    return verdict(
+        lambda: channel("ranked", **{"x-max-priority": 5}),
+        lambda: channel("ranked-by-text", **{"x-max-priority": "3"}),
+    )
