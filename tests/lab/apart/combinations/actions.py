@@ -118,8 +118,16 @@ def finish_batch(case, worker):
     """A worker takes a whole batch, acknowledges each message, and closes at once."""
     worker.set_prefetch(BATCH)
     _take_over(case, worker)
+
+    # A commit merges one consumer's acknowledgments into one command, but not those of basic.get.
+    polls = case.has("tx") and not case.has("single_active")
+    if polls:
+        worker.cancel()
+
     for _ in range(BATCH):
         case.publishers[0].publish()
+        if polls:
+            worker.get()
     _linger(worker, 1, until=lambda: len(worker.held) >= BATCH)
 
     worker.acknowledge_each()
