@@ -9,7 +9,7 @@
 -behaviour(rabbit_msg_interceptor).
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("amqp10_common/include/amqp10_framing.hrl").
--export([register/0, unregister/0, intercept/4, is_over/1, verdict/2, limits/1, tags/2, is_will/0]).
+-export([register/0, unregister/0, intercept/4, is_over/1, verdict/2, limits/1, tags/2, is_will/0, short_name/1]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 -rabbit_boot_step({?MODULE, [{description, "byte budgets of virtual hosts"},
@@ -29,6 +29,8 @@
 -define(MAX_CREDIT, 2000).
 %% messaging/pika_publisher.py recognizes this text. The name comes last, because AMQP cuts a reply at 255 bytes.
 -define(REFUSAL, "this team is over its budget of ~b bytes in all queues; consume or purge messages in virtual host '~ts'").
+%% What a reply has left for the name.
+-define(NAME_BYTES, 100).
 
 register() -> rabbit_msg_interceptor:add([{?MODULE, #{}} || plugin_parts:runs(?MODULE)]).
 unregister() -> rabbit_msg_interceptor:remove([{?MODULE, #{}}]).
@@ -42,7 +44,7 @@ intercept(Msg, _, outgoing, _) ->
 intercept(Msg, #{vhost := VHost, protocol := Protocol}, incoming, _) ->
     vhost_retained_limit:check(Msg, VHost, Protocol),
     case credit() of
-        0 -> [refuse(Protocol, [Budget, VHost]) || {_, Budget} <- lookup(VHost), reaches_closed_queue(Msg, VHost)];
+        0 -> [refuse(Protocol, [Budget, short_name(VHost)]) || {_, Budget} <- lookup(VHost), reaches_closed_queue(Msg, VHost)];
         Credit -> put(?MODULE, Credit - 1)
     end,
     Msg.
@@ -73,6 +75,15 @@ refuse(amqp10, Args) ->
                                      description = {utf8, unicode:characters_to_binary(io_lib:format(?REFUSAL, Args))}}});
 refuse(Protocol, Args) when Protocol =:= amqp091; Protocol =:= stomp -> rabbit_misc:precondition_failed(?REFUSAL, Args);
 refuse(_, [_, VHost]) -> is_will() orelse exit({shutdown, {over_budget, VHost}}).
+
+%% RabbitMQ cuts a reply at 255 characters, and crashes if those are more than 255 bytes.
+-spec short_name(binary()) -> binary().
+short_name(VHost) when byte_size(VHost) =< ?NAME_BYTES -> VHost;
+short_name(VHost) ->
+    case unicode:characters_to_binary(binary:part(VHost, 0, ?NAME_BYTES)) of
+        {_, WholeCharacters, _} -> <<WholeCharacters/binary, "...">>;
+        Start -> <<Start/binary, "...">>
+    end.
 
 %% No client is left to publish an MQTT will again. Its connection has unregistered itself by then.
 %% Registering and unregistering are casts, so a call to the same process first waits until they have taken effect.

@@ -31,7 +31,7 @@ enforce(What, OfAllTeams) ->
     Limits = maps:filter(fun(_, Limit) -> Limit < OfAllTeams end, vhost_budget:limits(Tag)),
     ByVHost = maps:groups_from_list(fun({VHost, _, _}) -> VHost end,
                                     [One || map_size(Limits) > 0, One <- listed(What, clients())]),
-    [evict(Pid, lists:flatten(io_lib:format(?REASON, [What, Limit, Count, VHost])))
+    [evict(Pid, lists:flatten(io_lib:format(?REASON, [What, Limit, Count, vhost_budget:short_name(VHost)])))
      || VHost := Limit <- Limits, #{VHost := Listed} <- [ByVHost], length(Listed) > Limit,
         Holders <- [confirmed(What, Listed)], {Count, Pid} <- covering(length(Holders) - Limit, largest_first(Holders))].
 

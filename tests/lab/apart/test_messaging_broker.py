@@ -11,7 +11,7 @@ from messaging.inbox import Outcome
 from messaging.publishing import Fate, Outgoing
 from messaging.tests.broker_contract import BINDINGS, QUEUES, BrokerContract, Client, Handler
 from messaging.tests.waiting import eventually
-from tests.lab.apart.brokers import AMQP, broker_image, plain_brokers
+from tests.lab.apart.brokers import AMQP, broker_image, plain_brokers, quoted
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("messaging broker")]
 
@@ -31,9 +31,9 @@ def stock(tmp_path_factory):
         yield found
 
 
-def new_team(brokers, arguments=None):
+def new_team(brokers, arguments=None, name=""):
     """`arguments` are by queue name."""
-    vhost = uuid4().hex
+    vhost = quoted(name or uuid4().hex)
     brokers.api("PUT", f"vhosts/{vhost}", {})
     client = Client(f"amqp://guest:guest@127.0.0.1:{brokers.port(AMQP)}/{vhost}")
 
@@ -120,6 +120,13 @@ def test_a_consumer_over_its_budget_works_off_its_backlog(brokers, caplog, error
     assert sorted(int(letter.message_id) for letter in letters) == list(range(0, 200, 5))
     routes = {(letter.headers["x-failed-exchange"], letter.headers["x-failed-routing-key"]) for letter in letters}
     assert routes == {("shop", "order.paid")}
+
+
+def test_a_refusal_is_recognized_in_a_virtual_host_with_a_long_non_ascii_name(brokers):
+    client = new_team(brokers, name="支" * 55)
+    exceed_budget(brokers, client)
+
+    assert is_refused(client)
 
 
 @pytest.mark.parametrize("obstacle", ["full", "deleted", "other virtual host"])
