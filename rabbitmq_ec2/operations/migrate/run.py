@@ -150,6 +150,7 @@ class Move:
         else:
             self._intent = back_intent(migration, absent, battery)
         self._back_since: float | None = None
+        self._returned: set[Place] = set()
         self._acknowledged: dict[Place, int] = {}
         """The counts of the target's queues once only shovels consumed them."""
         self._seen: deque[tuple[float, Mapping[str, int], int]] = deque()
@@ -212,11 +213,14 @@ class Move:
         now = time.monotonic()
         if is_away or self._back_since is None:
             self._back_since = now
+            self._returned.clear()
             self._acknowledged.clear()
         if now - self._back_since < STATISTICS_SECONDS:
             return places
 
-        return [place for place in places if not self._has_returned(target, place)]
+        # Under traffic, the queues are rarely all empty at the same moment.
+        self._returned.update(place for place in places if self._has_returned(target, place))
+        return [place for place in places if place not in self._returned]
 
     def _has_returned(self, target: View, place: Place) -> bool:
         queue = target.queues[place]
