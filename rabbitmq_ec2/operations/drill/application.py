@@ -4,11 +4,17 @@ import secrets
 import threading
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
+
+import numpy as np
+import pika
+from pika.exceptions import AMQPError
 
 from rabbitmq_ec2.operations.clients.broker import amqp_parameters, broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.fast_amqp import Address
+from rabbitmq_ec2.operations.drill.entry_times import EntryLedger
 from rabbitmq_ec2.operations.loadtest.clients import Consuming, Publishing, Target
 from rabbitmq_ec2.operations.loadtest.ledger import Ledger
 from rabbitmq_ec2.operations.loadtest.plan import Plan
@@ -17,6 +23,12 @@ PLAN = Plan(messages=50 * 3600, duration=3600, rate=50, size=200, queues=1, conn
 
 QUEUES = {"consumed": "quorum", "delayed": "quorum", "backlog": "quorum", "classic": "classic"}
 CONSUMED = ("consumed", "delayed")
+
+SAMPLE_SECONDS = 0.05
+"""Between two readings of the delayed queue's length, and thus the precision of a message's entry time."""
+
+QUIET_SECONDS = 10.0
+"""Without a new delivery for this long, the queues count as empty."""
 
 
 class Application:
@@ -27,7 +39,11 @@ class Application:
         self.name, self._password = f"drill-{secrets.token_hex(3)}", secrets.token_urlsafe()
         """Of its virtual host and its user."""
         plan = replace(PLAN, seed=seed, longest_delay=longest_delay)
-        self.ledgers = {name: Ledger(replace(plan, delayed=100 * (name == "delayed"))) for name in QUEUES}
+        self.delayed = EntryLedger(replace(plan, delayed=100))
+        self.ledgers = {
+            name: self.delayed if name == "delayed" else Ledger(replace(plan, delayed=0)) for name in QUEUES
+        }
+        self._stop_watching = threading.Event()
         self._threads: list[threading.Thread] = []
         here, rights = {"vhost": self.name}, {"user": self.name, "write": ".*", "read": ".*"}
         durable = {**here, "durable": True, "auto_delete": False}
@@ -35,7 +51,7 @@ class Application:
         definitions = {
             "vhosts": [{"name": self.name, "metadata": {"description": "Backup drill"}}],
             "users": [{"name": self.name, "password": self._password, "tags": []}],
-            "permissions": [{**here, **rights, "configure": "^$"}],
+            "permissions": [{**here, **rights, "configure": "^delayed$"}],  # for a passive declaration on 4.2
             "topic_permissions": [{**here, **rights, "exchange": "amq.topic"}],
             "parameters": [{**here, "component": "vhost-limits", "name": "limits", "value": {"max-queues": 50}}],
             "policies": [{**here, "name": "cap", "pattern": "^classic$", "definition": {"max-length": PLAN.messages}}],
@@ -71,13 +87,45 @@ class Application:
         for client, names in ((Publishing, publish), (Consuming, consume)):
             for name in names:
                 ledger = self.ledgers[name]
-                ledger.publish_until = ledger.consume_until = time.time() + PLAN.duration
+                ledger.consume_until = time.time() + PLAN.duration
+                if client is Publishing:
+                    ledger.publish_until = ledger.consume_until
                 run = client(Target(address, "", name, [name]), ledger.plan, ledger, 0).run
                 self._threads.append(threading.Thread(target=run, daemon=True))
                 self._threads[-1].start()
 
+    def watch_delayed_queue(self) -> None:
+        """Record when messages enter that queue. Nothing may consume from it until `drain`."""
+        self.delayed.order.clear()
+        login = amqp_parameters(self.deployment, self.name, self.name)
+        login.credentials = pika.PlainCredentials(self.name, self._password)
+
+        self._threads.append(threading.Thread(target=self._record_lengths, args=[login], daemon=True))
+        self._threads[-1].start()
+
+    def _record_lengths(self, login: pika.URLParameters) -> None:
+        # Over AMQP, because the management API's counts are seconds old.
+        while not self._stop_watching.wait(SAMPLE_SECONDS):
+            with suppress(AMQPError, OSError), pika.BlockingConnection(login) as connection:
+                channel = connection.channel()
+                while not self._stop_watching.wait(SAMPLE_SECONDS):
+                    length = channel.queue_declare("delayed", passive=True).method.message_count
+                    self.delayed.lengths.append((time.time(), length))
+
+    def drain(self) -> None:
+        """After the publishing: consume the watched queue too, and stop once no queue delivers a new message."""
+        self._stop_watching.set()
+        self.start(publish=(), consume=["delayed"])
+
+        before = None
+        while (read := [np.count_nonzero(one.times_delivered) for one in self.ledgers.values()]) != before:
+            before = read
+            time.sleep(QUIET_SECONDS)
+        self.stop()
+
     def stop(self) -> None:
         """Without waiting for confirms or deliveries."""
+        self._stop_watching.set()
         for ledger in self.ledgers.values():
             ledger.publish_until = ledger.consume_until = 0
         while self._threads:

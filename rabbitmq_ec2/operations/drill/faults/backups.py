@@ -24,7 +24,7 @@ DEFINITIONS_LIMIT = 300.0
 """Seconds from a change to its backup."""
 
 LATE_SECONDS = 10.0
-"""How long after its time, or after the restore, a delayed message may arrive."""
+"""How long after its time, or after the restore, a delayed message may enter its queue."""
 
 LOST_QUEUES = ("delayed", "backlog", "classic")
 
@@ -113,7 +113,8 @@ def lose_queues(*, delete: bool) -> Fault:
 
             restore()
             restored_at = time.time()
-            application.start(publish=(), consume=LOST_QUEUES)
+            application.watch_delayed_queue()
+            application.start(publish=(), consume=["backlog", "classic"])
             cluster.mark("they are restored")
             cluster.figures["seconds_to_restore"] = round(restored_at - lost_at, 1)
             restore()
@@ -136,20 +137,22 @@ def account_for_restore(
 ) -> list[str]:
     """Ends the publishing, waits until the last delayed message is due, reports the counts, and returns what is wrong.
 
-    Only messages from the time between the backup and the restore may be lost.
+    Only messages from the time between the backup and the restore may be lost. The application must have watched its
+    delayed queue since the restore, without consuming from it.
     """
     for ledger in application.ledgers.values():
         ledger.publish_until = min(ledger.publish_until, time.time())
     delayed = application.ledgers["delayed"]
     time.sleep(max(0, (delayed.published + delayed.delay / 1000).max() - time.time()) + LATE_SECONDS)
-    application.stop()
+    application.drain()
     missing, restored = [], 0
     for name, ledger in application.ledgers.items():
         owed = (ledger.confirmed > 0) & ((ledger.confirmed < backup_at) | (ledger.published > restored_at))
         missing += [f"{name}/{number}" for number in (owed & (ledger.times_delivered[:, 0] == 0)).nonzero()[0]]
         restored += int(((ledger.published < lost_at) & (ledger.delivered[:, 0] >= restored_at)).sum())
     due, arrived = delayed.published + delayed.delay / 1000, delayed.delivered[:, 0]
-    late = (arrived - due.clip(min=restored_at))[arrived >= restored_at]
+    numbers, entered = application.delayed.entry_times()
+    late = entered - due[numbers].clip(min=restored_at)
     account = history(application.ledgers)
     cluster.accounts["application"] = replace(account, missing=missing)
     cluster.figures |= {

@@ -60,7 +60,8 @@ def lose_everything(cluster: WatchedCluster, options: Options) -> None:
         cluster.mark("a new cluster is deployed")
         cluster.operation("restore", "--yes")
         restored_at = time.time()
-        application.start(publish=(), consume=QUEUES)
+        application.watch_delayed_queue()
+        application.start(publish=(), consume=QUEUES.keys() - {"delayed"})
         for name, user in cluster.environment.users.items():
             login = cluster.deployment.credentials(name)
             address = replace(application.address(), username=login.username, password=login.password)
