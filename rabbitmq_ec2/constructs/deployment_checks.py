@@ -85,18 +85,29 @@ def storage_check(stack: cdk.Stack, storage: ClusterPart) -> None:
         EXISTING: adopted_location(existing.file_system_id, existing.directory) if existing else "",
     }
 
-    on_efs = ["elasticfilesystem:DescribeAccessPoints", "elasticfilesystem:DescribeFileSystems"]
+    # By its generated name: a reference would create the table before the check.
+    table = stack.format_arn(service="dynamodb", resource="table", resource_name=f"{stack.stack_name}-Table-*")
+    on_efs = {
+        "*": [
+            "autoscaling:DescribeAutoScalingGroups",
+            "elasticfilesystem:DescribeAccessPoints",
+            "elasticfilesystem:DescribeFileSystems",
+        ],
+        table: ["dynamodb:GetItem"],
+    }
+    reads = on_efs if environment.efs else {"*": ["ec2:DescribeVolumes"]}
+
     check = FunctionResource(
         stack,
         "StorageCheck",
         module="storage_check",
-        properties={"Fixed": fixed},
-        permissions={
-            cdk.Aws.STACK_ID: ["cloudformation:ListStackResources"],
-            "*": on_efs if environment.efs else ["ec2:DescribeVolumes"],
-        },
+        properties={"Fixed": fixed, "Nodes": [node.name for node in environment.nodes]},
+        permissions={cdk.Aws.STACK_ID: ["cloudformation:ListStackResources"], **reads},
     )
-    acknowledge(check.role, "IAM5[Resource::*]", "Read-only; the role is created before the storage has IDs.")
+    for resource in reads:
+        acknowledge(
+            check.role, f"IAM5[Resource::{resource}]", "Read-only; the role is created before the storage has IDs."
+        )
     storage.node.add_dependency(check.resource)
 
 

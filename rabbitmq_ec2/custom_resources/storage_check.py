@@ -23,13 +23,43 @@ def adopted_location(file_system_id: str, directory: str) -> str:
 
 def _check(event: Event) -> None:
     wanted = event["ResourceProperties"]["Fixed"]
-    for setting, value in _deployed_settings(_physical_ids(event["StackId"])):
+    ids = _physical_ids(event["StackId"])
+    for setting, value in _deployed_settings(ids):
         if value == wanted[setting]:
             continue
+
+        # The stack never deletes an adopted file system, so leaving one loses nothing.
+        if setting == EXISTING and value:
+            _reject_if_used(event["ResourceProperties"]["Nodes"], ids["Table"], value, wanted[setting])
+            continue
+
         raise RejectedError(
             f"The deployed storage cannot change {setting} from {value or 'none'} to {wanted[setting] or 'none'}",
             "Revert the change, or deploy a second cluster under another name and migrate to it. A cluster that has "
             "no data yet can be deleted and deployed again: docs/deployment.md#delete-a-cluster.",
+        )
+
+
+def _reject_if_used(nodes: list[str], table: str, deployed: str, wanted: str) -> None:
+    """A mistaken adoption can be corrected, unless a node has joined the cluster with that data or still could."""
+    refusal = f"The deployed storage cannot change {EXISTING} from {deployed} to {wanted or 'none'}"
+
+    dynamodb = boto3.client("dynamodb")
+    for node in nodes:
+        record = dynamodb.get_item(TableName=table, Key={"id": {"S": f"node/{node}"}}, ConsistentRead=True)
+        if "member_since" in record.get("Item", {}):
+            raise RejectedError(
+                f"{refusal}, because {node} has used that data",
+                "Revert the change. To use other data, delete the stacks and deploy again: docs/recovery.md.",
+            )
+
+    pages = (
+        boto3.client("autoscaling").get_paginator("describe_auto_scaling_groups").paginate(AutoScalingGroupNames=nodes)
+    )
+    if any(pages.search("AutoScalingGroups")):
+        raise RejectedError(
+            f"{refusal} while the nodes' Auto Scaling groups exist",
+            "Revert the change. If the cluster stack could not be created, delete that stack and deploy again.",
         )
 
 

@@ -27,6 +27,10 @@ def new_key(account):
     return account.aws.kms.create_key()["KeyMetadata"]["Arn"]
 
 
+def record_member(account):
+    account.table().put("node/rabbitmq-local-eu-west-1c", {"member_since": "2026-03-01T04:05:06Z"})
+
+
 def rejection(account, **changes):
     """Why the storage stack failed. Asserts that only the check itself had events."""
     aws = account.aws
@@ -77,7 +81,42 @@ def test_an_adopted_file_system_keeps_its_access_points(account):
     first, second = (account.aws.efs.create_file_system(CreationToken=token)["FileSystemId"] for token in "ab")
     adopted = {"existing": {"file_system_id": first, "directory": "/restored"}}
     assert account.deploy(as_release_0_7, kinds=KINDS[:2], efs=adopted) == ""
+    record_member(account)
 
     for other in (None, {"file_system_id": first}, {"file_system_id": second, "directory": "/restored"}):
         assert f"efs.existing from {first}:/restored to" in rejection(account, efs={"existing": other})
     assert account.deploy(kinds=["storage"], efs=adopted, kms_key_arn=new_key(account)) == "", "it replaces nothing"
+
+
+def test_an_adoption_can_be_corrected_until_a_node_has_used_the_data(account):
+    efs = account.aws.efs
+    first, second = (efs.create_file_system(CreationToken=token)["FileSystemId"] for token in "ab")
+    assert account.deploy(kinds=KINDS[:2], efs={"existing": {"file_system_id": first}}) == ""
+    account.table().put("node/rabbitmq-local-eu-west-1a", {"owner": "i-refused"})
+
+    for file_system in (first, second):
+        corrected = {"file_system_id": file_system, "directory": "/restored"}
+        assert account.deploy(kinds=KINDS[:2], efs={"existing": corrected}) == ""
+        points = {point.id: (point.file_system, point.path) for point in account.aws.emulator.access_points()}
+        point = account.aws.physical_ids(STACK)["AccessPointEuWest1a"]
+        assert points[point] == (file_system, "/restored/nodes/rabbitmq-local-eu-west-1a")
+        assert len(efs.describe_mount_targets(FileSystemId=file_system)["MountTargets"]) == 3
+
+    record_member(account)
+    assert "eu-west-1c has used that data" in rejection(account, efs={"existing": {"file_system_id": second}})
+
+
+def test_an_adoption_stays_while_its_nodes_boot(account):
+    adopted = {"file_system_id": account.aws.efs.create_file_system()["FileSystemId"]}
+    assert account.deploy(efs={"existing": adopted}) == ""
+
+    assert "groups exist" in rejection(account, efs={"existing": {**adopted, "directory": "/restored"}})
+
+
+def test_an_unused_adoption_can_be_removed_but_the_stacks_own_file_system_stays(account):
+    adopted = {"file_system_id": account.aws.efs.create_file_system()["FileSystemId"]}
+    assert account.deploy(kinds=KINDS[:2], efs={"existing": adopted}) == ""
+
+    assert account.deploy(kinds=KINDS[:2]) == ""
+    assert account.parameter("file-system-id") != adopted["file_system_id"]
+    assert "efs.existing from none" in rejection(account, efs={"existing": adopted})
