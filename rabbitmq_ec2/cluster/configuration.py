@@ -190,6 +190,8 @@ class Instance:
     """ARN by rabbitmq.conf key."""
     volume: str = ""
     """The ID of the node's EBS volume. With it, the file system, access point and data directory are empty."""
+    mount_target_ip: str = ""
+    """The address of the file system's mount target in the node's zone."""
 
     @property
     def data(self) -> str:
@@ -197,8 +199,8 @@ class Instance:
         return self.volume or f"{self.file_system_id}:{self.data_directory}"
 
     def document(self) -> dict[str, Any]:
-        """The content of `instance.json`. An EFS node's has no `volume` key."""
-        return {key: value for key, value in asdict(self).items() if key != "volume" or value}
+        """The content of `instance.json`. An EFS node's has no `volume`, and an EBS node's no `mount_target_ip`."""
+        return {key: value for key, value in asdict(self).items() if value or key not in ("volume", "mount_target_ip")}
 
 
 def read_instance(path: Path) -> Instance:

@@ -10,6 +10,7 @@ from aws_cdk import aws_iam as iam
 from constructs import Construct
 
 from rabbitmq_ec2.constructs.connection import Connection
+from rabbitmq_ec2.constructs.custom_resource import FunctionResource
 from rabbitmq_ec2.constructs.deployment_checks import throughput_check
 from rabbitmq_ec2.constructs.file_system_policy import CLIENT_ACTIONS, file_system_policy
 from rabbitmq_ec2.constructs.node_storage import NodeStorage
@@ -31,7 +32,8 @@ class FileSystem(NodeStorage):
         else:
             self.created = self._file_system(settings)
             self.file_system_id = self.created.ref
-        for zone, subnet in subnets.items():
+        self._subnets = subnets
+        self._mount_targets = [
             efs.CfnMountTarget(
                 part,
                 f"MountTarget{camel(zone)}",
@@ -39,6 +41,8 @@ class FileSystem(NodeStorage):
                 subnet_id=subnet.subnet_id,
                 security_groups=[self.security_group.security_group_id],
             )
+            for zone, subnet in subnets.items()
+        ]
         nodes = self._environment.node_names
         self.access_points = {name: self._access_point(zone, name) for zone, name in nodes.items()}
 
@@ -52,6 +56,23 @@ class FileSystem(NodeStorage):
             "data_directory": self._environment.data_directory(node_name),
             "adopted": self._existing is not None,
         }
+
+    def mount_addresses(self, scope: Construct) -> dict[str, str]:
+        # Not the targets' IpAddress attributes: the storage stack would export them, and CloudFormation would then
+        # refuse a downgrade to a template without those exports.
+        lookup = FunctionResource(
+            scope,
+            "MountAddresses",
+            module="mount_addresses",
+            properties={
+                "FileSystemId": self.file_system_id,
+                "Subnets": {camel(zone): subnet.subnet_id for zone, subnet in self._subnets.items()},
+            },
+            permissions={self._arn("file-system", self.file_system_id): ["elasticfilesystem:DescribeMountTargets"]},
+        ).resource
+        lookup.node.add_dependency(*self._mount_targets)
+
+        return {zone: lookup.get_att(camel(zone)).to_string() for zone in self._subnets}
 
     def node_policies(self) -> dict[str, list[iam.PolicyStatement]]:
         access_points = [self._arn("access-point", one.ref) for one in self.access_points.values()]

@@ -46,6 +46,10 @@ class NodeStorage(ABC):
         """Open the network for `nodes`. Returns what must exist before one boots."""
         return []
 
+    def mount_addresses(self, scope: Construct) -> dict[str, str]:
+        """By zone, the IP address that its node mounts. Empty for storage that is attached to the instance."""
+        return {}
+
     def _key(self, name: str, what: str) -> str:
         """The ARN of the environment's key, or of a new one that is retained with the data."""
         if self._environment.kms_key_arn:

@@ -51,6 +51,7 @@ class Nodes(ClusterPart):
             cdk.Annotations.of(self).add_warning_v2(f"rabbitmq-ec2:{field}", f"{field}: {warning}")
         self.security_group = node_security_group(self, vpc, environment.access.egress, environment.access.prometheus)
         storage_access = storage.data.admit(self, self.security_group)
+        self._mount_addresses = storage.data.mount_addresses(self)
         self.amqp_targets = amqp_target_groups(self, vpc)
         self.management_targets = management_target_group(self, vpc)
         target_groups = [*self.amqp_targets.values(), self.management_targets]
@@ -137,6 +138,7 @@ class Nodes(ClusterPart):
             stack_name=cdk.Stack.of(self).stack_name,
             asg_logical_id=self.logical_id(group_logical_id(member.availability_zone)),
             **storage.data.location(member.name),
+            mount_target_ip=self._mount_addresses.get(member.availability_zone, ""),
             table=storage.table.table_name,
             artifact_bucket=storage.artifact_bucket.bucket_name,
             backup_bucket=storage.backup_bucket.bucket_name,

@@ -160,11 +160,17 @@ class Supervisor:
         self._subnets, self._topology = subnets, topology
 
     def _may_mount(self, instance_id: str, how: Mapping[str, str]) -> tuple[bool, str]:
-        """The lab's EFS is a bind mount, so the path to the zone's mount target is probed from the host first."""
+        """The lab's EFS is a bind mount, so the path to the mount target is probed from the host first."""
         host = Host.load(instance_id, self._paths)
-        target = self._topology.mount_targets.get((how["file_system"], host.spec.az))
+        zone = self._emulator.efs_zone(instance_id, host.spec.az, how)
+        if zone is None:
+            return False, f"Connection to the mount target IP address {how['address']} timeout"
+
+        target = self._topology.mount_targets.get((how["file_system"], zone))
         if target is None or not firewall.passes(host.namespace, target, NFS_PORT, MOUNT_TIMEOUT):
-            return False, f"Connection timed out: no mount target in {host.spec.az} answers on port {NFS_PORT}"
+            return False, f"Connection timed out: no mount target in {zone} answers on port {NFS_PORT}"
+
+        log.info("%s in %s reaches EFS through %s", instance_id, host.spec.az, zone)
         return self._emulator.efs_rights(instance_id, how)
 
     def _follow_access_points(self) -> None:

@@ -57,19 +57,21 @@ def rights(caller: Caller | None, region: str, file_system: str, access_point: s
     return allowed
 
 
-def refuse_unresolved(caller: Caller | None, vpc: Any, file_system: str) -> None:
-    """Assumes that custom DNS servers do not resolve EFS. `mount.efs` then asks the API for the mount target."""
-    servers = vpc.dhcp_options._options["domain-name-servers"] if vpc.dhcp_options else None
-    if not custom_dns_servers(servers or (), vpc.cidr_block):
-        return
+def mount_zone(vpc: Any, client_zone: str, file_system: str, address: str) -> str | None:
+    """The zone whose mount target a client connects to, or None if `address`, its `mounttargetip`, is no target's.
 
-    region = vpc.ec2_backend.region_name
-    arn = efs_backends[ACCOUNT][region].file_systems_by_id[file_system].file_system_arn
-    try:
-        check(caller or ANONYMOUS, "elasticfilesystem:DescribeMountTargets", Resource(arn))
-        check(caller or ANONYMOUS, "ec2:DescribeAvailabilityZones", Resource())
-    except Refused:
-        raise Refused("efs-name-unresolved", name=f"{file_system}.efs.{region}.amazonaws.com") from None
+    Without an address, DNS decides. Custom DNS servers are taken to forward to a resolver in the first zone, which
+    answers every client with its own zone's target: https://github.com/aws/efs-utils/issues/10
+    """
+    targets = efs_backends[ACCOUNT][vpc.ec2_backend.region_name].mount_targets_by_id.values()
+    zones = {one.ip_address: one.availability_zone_name for one in targets if one.file_system_id == file_system}
+    if address:
+        return zones.get(address)
+
+    servers = vpc.dhcp_options._options["domain-name-servers"] if vpc.dhcp_options else None
+    if custom_dns_servers(servers or (), vpc.cidr_block):
+        return min(zones.values(), default=client_zone)
+    return client_zone
 
 
 # -- throughput --------------------------------------------------------------------------------------------------------

@@ -307,14 +307,18 @@ class Emulator:
             role = self._role(instance_id)
             return instance_credentials(self.region, role.arn, instance_id) if role else None
 
+    def efs_zone(self, instance_id: str, zone: str, how: Mapping[str, str]) -> str | None:
+        """The zone whose mount target `mount.efs` connects to on an instance in `zone`. See `efs.mount_zone`."""
+        with self._lock:
+            vpc = self._ec2.get_vpc(self._ec2.get_instance(instance_id).vpc_id)
+            return efs.mount_zone(vpc, zone, how["file_system"], how.get("address", ""))
+
     def efs_rights(self, instance_id: str, how: Mapping[str, str]) -> tuple[bool, str]:
         """Whether an instance may mount a file system in the way that `mount.efs` says; its rights, or why not."""
         with self._lock:
             keys = self.credentials(instance_id) if how["iam"] == "yes" else None
             caller = identify(keys.access_key_id, keys.token) if keys else None
-            vpc = self._ec2.get_vpc(self._ec2.get_instance(instance_id).vpc_id)
             try:
-                efs.refuse_unresolved(caller, vpc, how["file_system"])
                 found = efs.rights(
                     caller, self.region, how["file_system"], how.get("access_point", ""), tls=how["tls"] == "yes"
                 )

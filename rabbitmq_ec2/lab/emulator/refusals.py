@@ -450,12 +450,6 @@ REFUSALS = {
         "The VPC: {vpc} in region {region} that you provided is not authorized to make the association.",
         "https://github.com/ministryofjustice/modernisation-platform/pull/4387",
     ),
-    "efs-name-unresolved": Refusal(
-        "mount EFS with custom DNS servers, and without the permissions to look up its mount target",
-        "MountFailure",
-        'Failed to resolve "{name}"',
-        "https://github.com/aws/efs-utils/blob/master/README.md",
-    ),
 }
 """Every known refusal, by a name for tests and for `Refused`."""
 

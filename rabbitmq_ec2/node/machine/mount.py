@@ -27,7 +27,7 @@ UNMOUNT_ATTEMPTS = 5
 FILE_SYSTEM = """\
 [Mount]
 What={file_system}:/
-Options=tls,iam,accesspoint={access_point},noresvport,_netdev
+Options=tls,iam,accesspoint={access_point},{target}noresvport,_netdev
 """
 
 _PROBE = """
@@ -48,9 +48,12 @@ class Mount:
     programs: tuple[tuple[str, str], ...] = (("mount.efs", "amazon-efs-utils"),)
     """What the host needs for it: program and package."""
 
-    def __init__(self, paths: Paths, file_system: str, access_point: str, clock: Clock, run: Runner) -> None:
+    def __init__(
+        self, paths: Paths, file_system: str, access_point: str, clock: Clock, run: Runner, target_ip: str = ""
+    ) -> None:
         self._paths, self._file_system, self._access_point = paths, file_system, access_point
         self._clock, self._run, self._services = clock, run, Services(run)
+        self._target_ip = target_ip
 
     def __str__(self) -> str:
         return f"{self._file_system}, {self._access_point}, mounted at {self._paths.mount}"
@@ -83,7 +86,10 @@ class Mount:
 
     def describe(self) -> bool:
         """Write which file system the mount unit mounts. Returns whether systemd has to read it again."""
-        what = FILE_SYSTEM.format(file_system=self._file_system, access_point=self._access_point)
+        # Through a company's DNS servers, the file system's name resolves to the mount target in the resolver's zone.
+        # With an address, efs-utils asks neither DNS nor the EFS API, and still verifies the certificate by that name.
+        target = f"mounttargetip={self._target_ip}," if self._target_ip else ""
+        what = FILE_SYSTEM.format(file_system=self._file_system, access_point=self._access_point, target=target)
         return write(self._paths.mount_dropin, what)
 
     def mount(self) -> None:

@@ -1,4 +1,4 @@
-"""Whether nodes in an imported VPC can resolve the names of EFS and the VPC endpoints."""
+"""Whether nodes in an imported VPC can resolve the names of the AWS APIs."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -20,20 +20,19 @@ def resolution(target: Target) -> Iterator[Finding]:
     ec2: Any = target.aws.ec2
 
     if servers := custom_dns_servers(_servers(ec2, vpc["DhcpOptionsId"]), vpc["CidrBlock"]):
-        names = "EFS and the AWS APIs" if environment.efs else "the AWS APIs"
         yield note(
-            f"cannot see whether the DNS servers of {vpc_id}, {', '.join(servers)}, resolve {names}",
+            f"cannot see whether the DNS servers of {vpc_id}, {', '.join(servers)}, resolve the AWS APIs",
             f"{where}, {vpc['DhcpOptionsId']}",
             "Nodes cannot boot without these names. See docs/network.md#custom-dns-servers.",
         )
 
-    needed_by_amazon_dns = {"Support": True, "Hostnames": environment.efs is not None}
+    needed_by_amazon_dns = {"Support": True, "Hostnames": False}
     for name, is_needed in needed_by_amazon_dns.items():
         if ec2.describe_vpc_attribute(VpcId=vpc_id, Attribute=f"enableDns{name}")[f"EnableDns{name}"]["Value"]:
             continue
         will_fail = environment.vpc.endpoints or (is_needed and not servers)
         yield (fault if will_fail else note)(
-            f"{vpc_id} has dns {name.lower()} off: its resolver does not resolve EFS or VPC endpoints",
+            f"{vpc_id} has dns {name.lower()} off: its resolver does not resolve VPC endpoints",
             where,
             f"As the VPC's owner, run: aws ec2 modify-vpc-attribute --vpc-id {vpc_id} --enable-dns-{name.lower()}",
         )

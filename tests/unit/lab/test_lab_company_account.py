@@ -1,19 +1,15 @@
 """The emulator under a policy that requires tags, in a shared VPC, and with custom DNS servers."""
 
-import json
-
 import pytest
 from moto.ec2.models import ec2_backends
 
-from rabbitmq_ec2.lab.emulator.efs import refuse_unresolved
-from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT, Caller
-from rabbitmq_ec2.lab.emulator.iam.policies import Principal
-from rabbitmq_ec2.lab.emulator.refusals import Refused
+from rabbitmq_ec2.lab.emulator.efs import mount_zone
+from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT
 from tests.unit.lab.company import OWNER, require_tag, share
 from tests.unit.lab.emulated_aws import REGION
 from tests.unit.lab.resources import NETWORK, TARGETS, node
 from tests.unit.lab.test_lab_emulator_instances import stack
-from tests.unit.lab.test_lab_refusals import assert_rolled_back, message, refused
+from tests.unit.lab.test_lab_refusals import assert_rolled_back, refused
 
 VOLUME = {"Type": "AWS::EC2::Volume", "Properties": {"AvailabilityZone": f"{REGION}a", "Size": 10}}
 
@@ -56,18 +52,22 @@ def test_a_participant_creates_no_private_zone(aws):
     assert_rolled_back(aws, "s", "zone-in-shared-vpc", vpc=vpc, region=REGION)
 
 
-def test_with_custom_dns_a_mount_needs_the_permissions_to_find_its_target(aws):
+def test_custom_dns_sends_every_zone_to_one_mount_target_unless_it_names_an_address(aws):
     vpc = aws.ec2.create_vpc(CidrBlock="10.5.0.0/16")["Vpc"]["VpcId"]
+    file_system = aws.efs.create_file_system()["FileSystemId"]
+    zones = [f"{REGION}{letter}" for letter in "abc"]
+    for number, zone in enumerate(zones):
+        subnet = aws.ec2.create_subnet(VpcId=vpc, CidrBlock=f"10.5.{number}.0/24", AvailabilityZone=zone)["Subnet"]
+        aws.efs.create_mount_target(FileSystemId=file_system, SubnetId=subnet["SubnetId"], IpAddress=f"10.5.{number}.9")
+
+    def reached(zone, address=""):
+        return mount_zone(ec2_backends[ACCOUNT][REGION].get_vpc(vpc), zone, file_system, address)
+
+    assert [reached(zone) for zone in zones] == zones
+
     options = aws.ec2.create_dhcp_options(DhcpConfigurations=[{"Key": "domain-name-servers", "Values": ["10.1.0.53"]}])
     aws.ec2.associate_dhcp_options(VpcId=vpc, DhcpOptionsId=options["DhcpOptions"]["DhcpOptionsId"])
-    file_system = aws.efs.create_file_system()["FileSystemId"]
 
-    def mount(*actions):
-        policy = json.dumps({"Statement": {"Effect": "Allow", "Action": actions, "Resource": "*"}})
-        caller = Caller(Principal("node", frozenset(), ACCOUNT), [policy])
-        refuse_unresolved(caller, ec2_backends[ACCOUNT][REGION].get_vpc(vpc), file_system)
-
-    mount("elasticfilesystem:DescribeMountTargets", "ec2:DescribeAvailabilityZones")
-    with pytest.raises(Refused) as caught:
-        mount("elasticfilesystem:DescribeMountTargets")
-    assert caught.value.message == message("efs-name-unresolved", name=f"{file_system}.efs.{REGION}.amazonaws.com")
+    assert {reached(zone) for zone in zones} == {zones[0]}
+    assert [reached(zone, f"10.5.{number}.9") for number, zone in enumerate(zones)] == zones
+    assert reached(zones[0], "10.5.0.10") is None

@@ -142,10 +142,10 @@ def test_the_efs_mount_helper_asks_what_the_instance_may_do_and_is_refused_with_
     mount_efs: MountHelper,
 ) -> None:
     mount_efs.answers("no policy allows it")
-    done = mount_efs("tls,accesspoint=fsap-1")
+    done = mount_efs("tls,accesspoint=fsap-1,mounttargetip=10.0.0.9")
 
     assert done.returncode == 32
-    assert "file_system=fs-1&access_point=fsap-1&tls=yes&iam=no" in done.stderr
+    assert "file_system=fs-1&access_point=fsap-1&tls=yes&iam=no&address=10.0.0.9" in done.stderr
     assert "no policy allows it" in done.stderr
     assert "access denied by server while mounting" in done.stderr
 

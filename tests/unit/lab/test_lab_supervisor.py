@@ -314,6 +314,7 @@ def test_a_mount_needs_a_reachable_mount_target_in_its_zone(lab, monkeypatch, zo
     monkeypatch.setattr(firewall, "apply", lambda *_: None)
     monkeypatch.setattr(firewall, "passes", lambda *_: is_open)
     lab.emulator.topology = lambda: firewall.Topology(mount_targets={("fs-1", f"eu-west-1{zone}"): "198.18.0.9"})
+    lab.emulator.efs_zone = lambda *_: "eu-west-1a"
     lab.emulator.efs_rights = lambda *_: (True, "ClientMount")
     lab.load = lab.find
     lab.emulator.put(MACHINE)

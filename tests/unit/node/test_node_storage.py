@@ -56,7 +56,7 @@ def test_systemd_mounts_the_access_point_with_tls_and_iam(world: World) -> None:
     world.host().mount.mount()
     assert world.programs.calls == [["systemctl", "daemon-reload"], ["systemctl", "start", MOUNT]]
     assert world.paths.mount_dropin.read_text() == (
-        "[Mount]\nWhat=fs-1:/\nOptions=tls,iam,accesspoint=fsap-1,noresvport,_netdev\n"
+        "[Mount]\nWhat=fs-1:/\nOptions=tls,iam,accesspoint=fsap-1,mounttargetip=10.0.0.9,noresvport,_netdev\n"
     )
 
 

@@ -53,6 +53,7 @@ INSTANCE = Instance(
     asg_logical_id="NodeEuWest1aGroup",
     file_system_id="fs-1",
     access_point_id="fsap-1",
+    mount_target_ip="10.0.0.9",
     data_directory=f"/nodes/{NODE}",
     adopted=False,
     table="nodes",

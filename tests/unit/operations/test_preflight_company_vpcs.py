@@ -77,11 +77,11 @@ def test_only_custom_dns_servers_get_a_note(vpc):
         return findings(vpc, endpoints=True)
 
     assert with_servers("AmazonProvidedDNS", "10.5.0.2") == []
-    assert_all(with_servers("10.1.0.53", "AmazonProvidedDNS"), "note", "10.1.0.53, resolve EFS")
+    assert_all(with_servers("10.1.0.53", "AmazonProvidedDNS"), "note", "10.1.0.53, resolve the AWS APIs")
 
 
-def test_ebs_without_our_endpoints_needs_no_dns_hostnames(vpc):
+def test_a_vpc_without_our_endpoints_needs_no_dns_hostnames(vpc):
     vpc.interfaces(*INTERFACE_ENDPOINTS).ec2.modify_vpc_attribute(VpcId=vpc.id, EnableDnsHostnames={"Value": False})
 
-    assert_all(findings(vpc, endpoints=False), "fault", "dns hostnames off")
+    assert_all(findings(vpc, endpoints=False), "note", "dns hostnames off")
     assert_all(findings(vpc, endpoints=False, changes={"efs": None, "ebs": {}}), "note", "dns hostnames off")

@@ -324,7 +324,7 @@ _RESOURCES: Mapping[str, _Find] = {
         ("ec2", _none, "DescribeVolumes DescribeVolumesModifications"),
         ("ec2", _tagged, "AttachVolume CreateTags DeleteTags DetachVolume ModifyVolume"),
         ("elasticfilesystem", _file_system, "DescribeBackupPolicy DescribeFileSystemPolicy DescribeFileSystems"),
-        ("elasticfilesystem", _file_system, "DescribeAccessPoints UpdateFileSystem"),
+        ("elasticfilesystem", _file_system, "DescribeAccessPoints DescribeMountTargets UpdateFileSystem"),
         ("elasticloadbalancing", _none, "DescribeLoadBalancers DescribeTargetGroups DescribeTargetHealth"),
         ("elasticloadbalancing", _target_group, "DeregisterTargets RegisterTargets"),
         ("lambda", _function, "InvokeFunction"),

@@ -102,7 +102,7 @@ _BACKUP_ACTIONS = {
 
 def _efs(environ: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     _, collection, identifier, about = (*environ["PATH_INFO"].strip("/").split("/"), "", "")[:4]
-    if collection == "access-points":
+    if collection in ("access-points", "mount-targets"):
         about = collection
     call = f"{environ['REQUEST_METHOD']} {about}".strip()
     query = dict(parse_qsl(environ.get("QUERY_STRING", "")))
@@ -114,5 +114,6 @@ _EFS_ACTIONS = {
     "PUT": "UpdateFileSystem",
     "GET access-points": "DescribeAccessPoints",
     "GET backup-policy": "DescribeBackupPolicy",
+    "GET mount-targets": "DescribeMountTargets",
     "GET policy": "DescribeFileSystemPolicy",
 }
