@@ -11,6 +11,7 @@ from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
 
 from tests.alone import pytest_collection_modifyitems, turn_on_the_cores  # noqa: F401 - a hook and a fixture
+from tests.example_environments import examples_by_default  # noqa: F401 - a fixture
 
 if TYPE_CHECKING:
     from tests.unit.lab.emulated_aws import EmulatedAws

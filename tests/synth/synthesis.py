@@ -15,9 +15,11 @@ from rabbitmq_ec2.settings.backup import Backup
 from rabbitmq_ec2.settings.ebs import Ebs
 from rabbitmq_ec2.settings.environment import Environment, StackKind
 from rabbitmq_ec2.settings.load import load_environment
+from tests.example_environments import EXAMPLES
 
 PROJECT = Path(__file__).resolve().parents[2]
-ENVIRONMENTS = sorted(path.stem for path in (PROJECT / "environments").glob("*.yaml"))
+ENVIRONMENTS = sorted(path.stem for path in EXAMPLES.glob("*.yaml"))
+OWN_ENVIRONMENTS = sorted(path.stem for path in (PROJECT / "environments").glob("*.yaml"))
 KINDS: tuple[StackKind, ...] = ("network", "storage", "cluster", "access", "teams", "observability")
 
 Template = dict[str, Any]
@@ -84,10 +86,15 @@ def _assertions(path: Path) -> assertions.Template:
 
 
 def load(name: str) -> Environment:
-    """A shipped environment, or "ebs": production on volumes, which the vault copies for lack of message backups."""
+    """An example environment, or "ebs": production on volumes, which the vault copies for lack of message backups."""
     if name == "ebs":
         changes = {"name": name, "efs": None, "ebs": Ebs(), "backup": Backup(messages=False)}
         return load("production").model_copy(update=changes)
+    return load_environment(name, EXAMPLES)
+
+
+def load_own(name: str) -> Environment:
+    """An environment as the user has edited it. Only the snapshots and the linters may depend on its values."""
     return load_environment(name, PROJECT / "environments")
 
 

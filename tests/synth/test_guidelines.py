@@ -18,7 +18,7 @@ from cfnlint.runner import Runner, run_template_by_data  # type: ignore[import-u
 
 from rabbitmq_ec2.settings.ebs import Ebs
 from rabbitmq_ec2.settings.environment import Messaging
-from tests.synth.synthesis import ENVIRONMENTS, Synthesiser, load, synthesise
+from tests.synth.synthesis import OWN_ENVIRONMENTS, Synthesiser, load, load_own, synthesise
 
 ACCEPTED_BY_CFN_LINT = ["W3010"]  # "avoid hardcoding availability zones": a node's name and data belong to a named zone
 
@@ -27,10 +27,10 @@ def apply_pack(app: cdk.App) -> None:
     cdk.Validations.of(app).add_plugins(cdk_nag.AwsSolutionsChecks(app))
 
 
-@pytest.mark.parametrize("name", ENVIRONMENTS)
+@pytest.mark.parametrize("name", OWN_ENVIRONMENTS)
 def test_the_aws_solutions_pack_and_cfn_lint_find_nothing_that_is_not_acknowledged(name: str, tmp_path: Path) -> None:
     # A violation makes synthesis fail, with the rule and the construct in its output.
-    for kind, template in synthesise(load(name), tmp_path, apply_pack).templates.items():
+    for kind, template in synthesise(load_own(name), tmp_path, apply_pack).templates.items():
         assert lint(json.dumps(template)) == [], kind
 
 

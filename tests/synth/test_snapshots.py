@@ -4,12 +4,17 @@ import pytest
 
 from rabbitmq_ec2 import snapshots
 from rabbitmq_ec2.constructs import bundle
-from tests.synth.synthesis import ENVIRONMENTS, PROJECT, load, synthesise
+from tests.synth.synthesis import ENVIRONMENTS, OWN_ENVIRONMENTS, PROJECT, load, load_own, synthesise
 
 SNAPSHOTS = PROJECT / "tests" / "synth" / "snapshots"
 
 
-def test_templates_match_the_snapshot(synthesis):
+@pytest.mark.parametrize("name", OWN_ENVIRONMENTS)
+def test_templates_match_the_snapshot(name, synthesised, tmp_path):
+    environment = load_own(name)
+    is_unedited = name in ENVIRONMENTS and environment == load(name)
+    synthesis = synthesised(name) if is_unedited else synthesise(environment, tmp_path)
+
     snapshots.assert_matches(snapshots.templates(synthesis.directory), SNAPSHOTS / synthesis.environment.name)
 
 
@@ -20,7 +25,7 @@ def test_ebs_templates_match_the_snapshot(synthesised):
 
 
 def test_every_snapshot_belongs_to_an_environment_or_the_messaging_stack():
-    assert {path.name for path in SNAPSHOTS.iterdir()} == {*ENVIRONMENTS, "messaging", "ebs"}
+    assert {path.name for path in SNAPSHOTS.iterdir()} == {*OWN_ENVIRONMENTS, "messaging", "ebs"}
 
 
 def test_node_code_does_not_change_a_snapshot(synthesised, tmp_path, monkeypatch):

@@ -30,6 +30,7 @@ from rabbitmq_ec2.operations.clients.aws import process_environment
 from rabbitmq_ec2.operations.clients.nodes import read_nodes
 from rabbitmq_ec2.settings.environment import EMULATED_ACCOUNT
 from rabbitmq_ec2.settings.load import load_environment
+from tests.example_environments import EXAMPLES
 from tests.lab.amqp_client import consume, publish
 from tests.lab.apart.publishers import Publishers
 from tests.lab.deployed import PROJECT, Lab, copy_project, wait_until_ready
@@ -75,7 +76,7 @@ class Site:
     def __init__(self, directory, profile):
         self.project = copy_project(directory)
         (self.project / ".venv").unlink()
-        production = (PROJECT / "environments/production.yaml").read_text()
+        production = (EXAMPLES / "production.yaml").read_text()
         self.settings = yaml.safe_load(production.replace(yaml.safe_load(production)["account"], EMULATED_ACCOUNT))
         port = (
             LabPaths.of(load_environment(os.environ.get("ENV", "local"), PROJECT / "environments")).endpoint_port + 100

@@ -22,6 +22,7 @@ from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.trust import CA_BUNDLE
 from rabbitmq_ec2.settings.environment import EMULATED_ACCOUNT, StackKind
+from tests.example_environments import EXAMPLES
 from tests.lab.amqp_client import consume, publish
 from tests.lab.apart.checkouts import deployed
 from tests.lab.deployed import PROJECT, wait_until_ready
@@ -125,7 +126,7 @@ class Site:
 
 
 def as_production(settings):
-    text = (PROJECT / "environments/production.yaml").read_text().replace("eu-west-1", REGION)
+    text = (EXAMPLES / "production.yaml").read_text().replace("eu-west-1", REGION)
     production = yaml.safe_load(text.replace(yaml.safe_load(text)["account"], EMULATED_ACCOUNT))
     del production["access"]["private_zone"]  # this machine could not resolve its names
     own = {key: settings[key] for key in ("name", "cluster_name", "aws_endpoint", "versions")}

@@ -23,6 +23,7 @@ from rabbitmq_ec2.node.machine.files import Account
 from rabbitmq_ec2.node.machine.paths import Paths
 from rabbitmq_ec2.node.steps.attempt import Attempt
 from rabbitmq_ec2.settings.load import load_environment
+from tests.example_environments import EXAMPLES
 from tests.unit.node.fakes import (
     Bucket,
     DynamoDB,
@@ -83,7 +84,7 @@ NOT_MOUNTED = "25 1 8:1 / / rw,relatime shared:1 - ext4 /dev/nvme0n1p1 rw\n"
 @functools.cache
 def cluster_of(environment: str) -> Cluster:
     """What the bundle of an environment says."""
-    return describe(load_environment(environment, PROJECT / "environments"))
+    return describe(load_environment(environment, EXAMPLES))
 
 
 def with_server(cluster: Cluster, release: str) -> Cluster:

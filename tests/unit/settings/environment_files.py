@@ -12,8 +12,9 @@ import yaml
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import EnvironmentErrors, Finding
 from rabbitmq_ec2.settings.load import load_environment
+from tests.example_environments import EXAMPLES, PROJECT
 
-ENVIRONMENTS: Final = Path(__file__).parents[3] / "environments"
+ENVIRONMENTS: Final = EXAMPLES
 REMOVED: Final = object()
 """In place of a value: the key is taken out."""
 
@@ -22,7 +23,7 @@ Changes = Mapping[str, Any]
 
 
 def _archived() -> Changes:
-    text = (ENVIRONMENTS.parent / "docs/upgrades.md").read_text()
+    text = (PROJECT / "docs/upgrades.md").read_text()
     versions = yaml.safe_load(text.partition("```yaml\nversions:\n")[2].partition("```")[0])
     return {
         "versions.rabbitmq.version": versions["rabbitmq"]["version"],

@@ -14,9 +14,10 @@ from jsonschema import Draft202012Validator
 from rabbitmq_ec2.settings.__main__ import schema_text
 from rabbitmq_ec2.settings.findings import EnvironmentErrors, Finding
 from rabbitmq_ec2.settings.load import load_environment
+from tests.example_environments import ON_AWS, PROJECT
 from tests.unit.settings.environment_files import ARCHIVED, ENVIRONMENTS, REMOVED, changed, findings
 
-ROOT = ENVIRONMENTS.parent
+ROOT = PROJECT
 
 
 def refused(directory: Path, text: str | bytes, name: str = "local") -> list[Finding]:
@@ -190,7 +191,7 @@ def test_the_committed_schema_is_the_models() -> None:
     assert committed == schema_text(), "run: python -m settings schema > environments/schema.json"
 
 
-@pytest.mark.parametrize("file", sorted(ENVIRONMENTS.glob("*.yaml")), ids=lambda file: file.stem)
+@pytest.mark.parametrize("file", sorted(ROOT.glob("environments/*.yaml")), ids=lambda file: file.stem)
 def test_every_environment_holds_to_the_schema_and_names_it(file: Path) -> None:
     Draft202012Validator(json.loads(schema_text())).validate(yaml.safe_load(file.read_text()))
     assert file.read_text().splitlines()[0] == "# yaml-language-server: $schema=schema.json"
@@ -238,3 +239,11 @@ def test_the_command_line_is_content_with_the_repository() -> None:
     result = run("check", "local", "development", "staging", "production")
     assert result.returncode == 0
     assert [line for line in result.stderr.splitlines() if "community support" not in line] == []  # depends on the date
+
+
+def test_an_environment_that_keeps_its_placeholder_account_has_the_tested_versions() -> None:
+    for name in ON_AWS:
+        shipped = load_environment(name, ROOT / "environments")
+        tested = load_environment(name, ENVIRONMENTS)
+        if shipped.account == tested.account:
+            assert shipped.versions == tested.versions, f"copy the versions to tests/environments/{name}.yaml"

@@ -8,6 +8,7 @@ from typer.testing import CliRunner
 
 from rabbitmq_ec2.settings.__main__ import app
 from rabbitmq_ec2.settings.support import NOTICE, SUPPORT_ENDS, support_warnings
+from tests.example_environments import PROJECT
 from tests.unit.settings.environment_files import ENVIRONMENTS
 
 
@@ -36,6 +37,6 @@ def test_check_warns_and_still_succeeds(monkeypatch, warns):
 
 
 def test_the_docs_have_the_same_dates():
-    text = (ENVIRONMENTS.parent / "docs/upgrades.md").read_text()
+    text = (PROJECT / "docs/upgrades.md").read_text()
     rows = re.findall(r"^\| \**(\d+)\.(\d+)\** \|.*\| (\d{4}-\d\d-\d\d) \|$", text, re.MULTILINE)
     assert {(int(major), int(minor)): date.fromisoformat(end) for major, minor, end in rows} == SUPPORT_ENDS

@@ -2,7 +2,6 @@
 
 import json
 import random
-from pathlib import Path
 
 import pytest
 import yaml
@@ -13,8 +12,8 @@ from rabbitmq_ec2.settings.findings import EnvironmentErrors
 from rabbitmq_ec2.settings.instance_types import TESTED_QUEUES
 from rabbitmq_ec2.settings.live_settings import declarations
 from rabbitmq_ec2.settings.load import load_environment
+from tests.unit.settings.environment_files import ENVIRONMENTS
 
-ENVIRONMENTS = Path(__file__).parents[3] / "environments"
 LOCAL = yaml.safe_load((ENVIRONMENTS / "local.yaml").read_text())
 BASE = yaml.safe_dump({key: value for key, value in LOCAL.items() if not key.startswith(("virtual_", "users"))})
 

@@ -1,0 +1,62 @@
+# yaml-language-server: $schema=schema.json
+# A test fixture. To deploy, edit environments/development.yaml in the project's root.
+name: development
+tier: development
+cluster_name: rabbitmq-development
+account: "777788889999"
+region: eu-west-1
+availability_zones: [eu-west-1a, eu-west-1b, eu-west-1c]
+
+vpc:
+  create: {cidr: 10.22.0.0/20, nat_gateways: 1}
+  endpoints: false
+
+instance:
+  type: t3.medium
+  root_volume_gib: 20
+  ami: ami-087fc0fcee2c7570a            # Amazon Linux 2023, x86_64, eu-west-1
+
+versions:
+  rabbitmq:
+    version: 4.3.8
+    source: https://github.com/rabbitmq/rabbitmq-server/releases/download/v{version}/rabbitmq-server-{version}-1.el8.noarch.rpm
+    signing_key: rabbitmq
+  erlang:
+    version: 27.3.4.19
+    source: https://github.com/rabbitmq/erlang-rpm/releases/download/v{version}/erlang-{version}-1.el9.{arch}.rpm
+    signing_key: rabbitmq
+  consul:
+    version: 1.22.7
+    source: https://releases.hashicorp.com/consul/{version}/consul_{version}_linux_amd64.zip
+    sha256: fe25cecd8dd3552a8e5b0941cde1d79bb6004eac384aa45679dd1398f947201d
+  signing_keys:
+    rabbitmq:
+      source: https://github.com/rabbitmq/signing-keys/releases/download/3.0/rabbitmq-release-signing-key.asc
+      fingerprint: 0A9AF2115F4687BD29803A206B73A36E6026DFCA
+
+efs:
+  throughput_mode: elastic
+  backups: false
+
+access:
+  amqp:
+    plain: false
+    tls: true
+    allowed_cidrs: [10.22.0.0/20]
+  management:
+    allowed_cidrs: [10.22.0.0/20]
+
+queues:
+  max_length: 100000
+  max_length_bytes: 1073741824
+  delivery_limit: 20
+
+virtual_host_limits: {max_queues: 200, max_connections: 500, max_channels: 4000, max_consumers: 2000, max_bytes: 5GiB}
+
+tags:
+  team: messaging
+  environment: development
+
+protection:
+  termination: false
+  retain_data: false
