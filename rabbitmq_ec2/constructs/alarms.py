@@ -163,7 +163,7 @@ def _node_alarm(alarms: Alarms, measures: Measures, entry: NodeAlarm) -> cloudwa
     return alarm
 
 
-# These alarms notify through a composite alarm. docs/architecture.md lists the files that a new one needs.
+# These alarms notify through a composite alarm. docs/contributing/internals.md lists what a new one needs.
 # fmt: off
 
 

@@ -1,7 +1,8 @@
 """What AWS refuses, and moto would allow: a row for each known refusal, with AWS's own words and their source.
 
 Has AWS refused something that the lab allows? Add a row here first. Raise it where the emulator sees the request
-(`raise Refused("id", fact=...)`), and provoke it in a test. Then mend the product. docs/aws.md says where.
+(`raise Refused("id", fact=...)`), and provoke it in a test. Then mend the product.
+docs/contributing/internals.md says where.
 """
 
 from dataclasses import dataclass
