@@ -19,6 +19,7 @@ USER_DATA_LIMIT = 16 * 1024
 """Bytes before base64, an EC2 limit that neither synthesis nor cfn-lint knows."""
 
 LONG_VALUES = {
+    "Fn::GetAtt": "255.255.255.255",
     "Fn::ImportValue": "x" * 80,  # bucket and table names that CloudFormation generates are the longest: 63 and less
     "Ref": "arn:aws:secretsmanager:ap-southeast-1:123456789012:secret:" + "x" * 80 + "-AbCdEf",
 }
