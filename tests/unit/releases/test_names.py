@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from docs.generate import keys
+from tests.example_environments import ON_AWS, is_taken_over
 from tests.releases import PACKAGED, PROJECT
 from tests.unit.releases.command_lines import command_lines
 
@@ -32,9 +33,16 @@ def file_keys(tree):
     return {f"{name} {key}" for name, schema in schemas.items() for key, *_ in keys(schema, schema["$defs"], "")}
 
 
+def snapshot_files(tree):
+    """Without those of the environments that a user has taken over, whose names follow the user's settings."""
+    taken = {name for name in ON_AWS if is_taken_over(name)}
+    folder = tree / "tests/synth/snapshots"
+    return [file for file in folder.rglob("*.json") if not taken & {file.parent.name, file.stem}]
+
+
 def snapshots(tree):
     """Releases 0.1 and 0.2 kept summaries, later ones whole templates. test_snapshots.py keeps them current."""
-    return texts(tree, "tests/synth/snapshots/**/*.json")
+    return "\n".join(file.read_text() for file in snapshot_files(tree))
 
 
 def ssm_names(tree):
@@ -70,7 +78,7 @@ def resources_and_exports(file):
 @pytest.mark.parametrize("commit", PACKAGED)
 def test_released_logical_ids_and_exports_exist(checkouts, commit):
     """Release 0.3 kept all those of release 0.2, whose snapshots do not list them."""
-    files = list(checkouts[commit].glob("tests/synth/snapshots/*/*.json"))
+    files = snapshot_files(checkouts[commit])
     assert files
     for file in files:
         current = PROJECT / file.relative_to(checkouts[commit])
