@@ -17,7 +17,7 @@ from tests.lab.deployed import PROJECT, Lab
 
 pytestmark = pytest.mark.lab
 
-COUNT, QUEUE = 1000, "dead-letters-test"
+COUNT, QUEUE = 3000, "dead-letters-test"
 
 
 def eventually(holds: Callable[[], bool], seconds: float, pause: float = 0.2) -> None:
