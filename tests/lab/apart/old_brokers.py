@@ -21,8 +21,7 @@ ERLANG = (
 
 CONFIGURATION = """
 cluster_formation.peer_discovery_backend = classic_config
-cluster_formation.classic_config.nodes.1 = b1@localhost
-cluster_formation.classic_config.nodes.2 = b{number}@localhost
+{nodes}
 cluster_name = old
 log.console = true
 management.tcp.ip = 127.0.0.1
@@ -36,7 +35,8 @@ class OldBrokers(Brokers):
     def start(self, number: int) -> None:
         home = self.root / f"b{number}"
         home.mkdir()
-        (home / "rabbitmq.conf").write_text(CONFIGURATION.format(number=number, api=self.port(API, number)))
+        nodes = "\n".join(f"cluster_formation.classic_config.nodes.{n} = b{n}@localhost" for n in range(1, number + 1))
+        (home / "rabbitmq.conf").write_text(CONFIGURATION.format(nodes=nodes, api=self.port(API, number)))
         (home / "plugins").write_text(f"[{','.join(['rabbitmq_management', *self.plugins])}].")
 
         settings = {

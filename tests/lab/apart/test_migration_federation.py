@@ -3,15 +3,19 @@
 import pytest
 from pika.exceptions import NackError
 
+from rabbitmq_ec2.operations.draft_teams.draft import Draft
+from rabbitmq_ec2.operations.draft_teams.export import parse_export
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.migrate import federation, topology
 from rabbitmq_ec2.operations.migrate.link_queues import LinkQueues
 from tests.lab.apart.brokers import broker_image, plain_brokers, quoted
 from tests.lab.apart.migrating import HASH, Migrating, declare, publish, target_broker, until
+from tests.lab.apart.test_team_limits import deploy
 from tests.releases import check_out
 
 pytestmark = [
     pytest.mark.lab,
+    pytest.mark.xdist_group("migration federation"),
     # RabbitMQ's own client logs this when a link stops during a delivery, which is then requeued.
     pytest.mark.expects_crash(
         process="amqp_gen_consumer",
@@ -142,6 +146,22 @@ def test_an_operator_can_give_up_a_backlog_of_copies(pair, tmp_path, monkeypatch
         shop.source.api("DELETE", f"queues/{shop.vhost}/{quoted('federation: events -> new')}")
         assert shop.federation.on() == []
         assert LinkQueues(shop.sides).existing() == {}
+
+
+def test_an_application_can_declare_its_drafted_queues(pair):
+    queues = {"ranked": {"x-max-priority": 3}, "bounded": {"x-max-length": 3, "x-overflow": "reject-publish-dlx"}}
+    listed = [{"vhost": "drafted", "name": name, "arguments": arguments} for name, arguments in queues.items()]
+    export = parse_export({"rabbit_version": "3.13.7", "vhosts": [{"name": "drafted"}], "queues": listed}, "export")
+    _, target = pair
+    deploy(target, "drafted", **Draft(export, topology=True).sections["virtual_hosts"]["drafted"])
+
+    with target.channel(vhost="drafted") as channel:
+        for name, arguments in queues.items():
+            channel.queue_bind(name, "amq.fanout")
+            channel.queue_declare(name, durable=True, arguments=arguments)
+        publish(channel, "amq.fanout", [1])
+        publish(channel, "amq.fanout", [0], priority=3)
+        assert channel.basic_get("ranked")[2] == b"0"
 
 
 def test_an_application_finds_its_arguments_and_limits_on_the_target(pair, tmp_path):
