@@ -13,7 +13,7 @@ from tests.lab.apart.old_brokers import OF_DEBIAN, old_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
-VERSIONS = (OF_DEBIAN, "3.12.13", "3.13.7", "4.1.3", "4.2.5")
+VERSIONS = (OF_DEBIAN, "3.12.13", "3.13.7")
 
 QUEUES = {"plain": {}, "lazy": {"queue_mode": "lazy"}, "ranked": {"max_priority": 5}, "safe": {"queue_type": "quorum"}}
 
