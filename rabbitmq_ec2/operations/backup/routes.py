@@ -26,10 +26,10 @@ def upstream(definitions: Definitions, *, queues: Collection[str] = (), exchange
 def downstream(definitions: Definitions, exchanges: Collection[str], keys: Collection[str]) -> set[str]:
     """The queues that a message with one of these routing keys may reach. Without keys, it may have any.
 
-    Only direct exchanges are evaluated. All other types are assumed to match every binding.
+    Only direct and topic exchanges are evaluated. All other types are assumed to match every binding.
     """
     declared = {item["name"]: item for item in definitions["exchanges"]}
-    direct = {"amq.direct"} | {name for name, item in declared.items() if item["type"] == "direct"}
+    types = {"amq.direct": "direct", "amq.topic": "topic"} | {name: item["type"] for name, item in declared.items()}
 
     queues: set[str] = set()
     seen: set[str] = set()
@@ -41,8 +41,7 @@ def downstream(definitions: Definitions, exchanges: Collection[str], keys: Colle
             queues.update(keys or (item["name"] for item in definitions["queues"]))
 
         for binding in definitions["bindings"]:
-            has_other_key = bool(keys) and "routing_key" in binding and binding["routing_key"] not in keys
-            if binding["source"] == name and not (name in direct and has_other_key):
+            if binding["source"] == name and _may_route(types.get(name), binding.get("routing_key"), keys):
                 reached = queues if binding["destination_type"] == "queue" else waiting
                 reached.add(binding["destination"])
 
@@ -51,6 +50,18 @@ def downstream(definitions: Definitions, exchanges: Collection[str], keys: Colle
             waiting.add(alternate)
         waiting -= seen
     return queues
+
+
+def _may_route(exchange_type: str | None, binding_key: str | None, keys: Collection[str]) -> bool:
+    if binding_key is None or not keys:
+        return True
+
+    if exchange_type == "topic":
+        # A key needs all the literal words. Ignoring their positions can only add queues.
+        words = set(binding_key.split(".")) - {"*", "#"}
+        return any(words.issubset(key.split(".")) for key in keys)
+
+    return exchange_type != "direct" or binding_key in keys
 
 
 def with_policy_routes(definitions: Definitions) -> Definitions:

@@ -67,6 +67,24 @@ def test_only_a_delay_queue_with_a_route_to_the_full_queue_is_at_risk(cluster, r
     assert (done.code, WARNING in str(done.warnings)) == (code, True)
 
 
+@pytest.mark.parametrize(
+    ("pattern", "key", "code"),
+    [
+        ("metrics.#", "jobs.due", 0),
+        ("jobs.*.late", "jobs.due.now", 0),
+        ("jobs.due", "jobs.due", 4),
+        ("*.due", "jobs.due", 4),
+        ("jobs.#", "jobs", 4),
+        ("#.due", "all.jobs.due", 4),
+        ("metrics.#", None, 4),
+    ],
+)
+def test_a_full_subscriber_of_another_topic_blocks_no_delay_queue(cluster, restore, pattern, key, code):
+    cluster.definitions["bindings"] = [binding("amq.topic", "queue", "invoices") | {"routing_key": pattern}]
+
+    assert restore("--messages", declare(cluster, {"x-max-length": 3}, "amq.topic", key), "--yes").code == code
+
+
 def test_the_limit_of_an_operator_policy_counts(cluster, restore):
     policy = {"pattern": ".*", "definition": {"max-length": 3}}
     cluster.definitions["parameters"] = [
