@@ -1,0 +1,192 @@
+"""Messages survive a destination that refuses them, consumers that return unannounced, and an upgrade of the tool."""
+
+import time
+
+import pytest
+
+from rabbitmq_ec2.cluster.migration_plugins import PLUGINS
+from rabbitmq_ec2.lab.images.debian import OLD_DEBIAN
+from rabbitmq_ec2.lab.images.image import ensure_image
+from rabbitmq_ec2.lab.paths import cache_directory
+from rabbitmq_ec2.node.packages.compile_plugin import NAME
+from tests.lab.apart.brokers import broker_image, plain_brokers
+from tests.lab.apart.migration_team import Team, until
+from tests.releases import check_out
+
+pytestmark = [
+    pytest.mark.lab,
+    # A shovel restarts when it is refused, and its AMQP client can fail when it is stopped during a delivery.
+    pytest.mark.expects_crash(
+        process="rabbit_shovel", reason="shutdown, ?restart|PRECONDITION_FAILED|noproc", loops=True
+    ),
+    pytest.mark.expects_crash(
+        process="amqp_gen_consumer",
+        reason="unexpected_delivery_and_no_default_consumer|reached_max_restart_intensity",
+        loops=True,
+    ),
+]
+
+RELEASE_0_8 = "111420d1"
+DEFAULT_SIZE = 16 * 2**20
+
+
+@pytest.fixture(scope="module")
+def clusters(tmp_path_factory):
+    """On the source's RabbitMQ 4.0, every requeue counts toward the delivery limit."""
+    old = ensure_image(cache_directory(), OLD_DEBIAN)
+    with (
+        plain_brokers(old, tmp_path_factory.mktemp("source"), 1, plugins=(), cluster=71) as source,
+        plain_brokers(
+            broker_image(), tmp_path_factory.mktemp("target"), 1, plugins=(NAME, *PLUGINS), cluster=73
+        ) as new,
+    ):
+        new.api("PUT", "cluster-name", {"name": "new"})
+        yield source, new
+
+
+@pytest.fixture
+def team(clusters, tmp_path):
+    with Team(*clusters, tmp_path) as created:
+        yield created
+
+
+def limit_size(side, size):
+    side.evaluate(
+        f"application:set_env(rabbit, max_message_size, {size}), persistent_term:put(max_message_size, {size})."
+    )
+
+
+@pytest.mark.parametrize("direction", ["forward", pytest.param("back", marks=pytest.mark.drill)])
+def test_refused_messages_wait_and_status_says_why(team, direction):
+    origin, destination = (team.source, team.target) if direction == "forward" else (team.target, team.source)
+    limit = {"pattern": "large", "apply-to": "queues", "priority": 5, "definition": {"delivery-limit": 1}}
+    for kind in ("policies", "operator-policies"):
+        origin.api("PUT", f"{kind}/{team.vhost}/strict", limit)
+    bound = {"pattern": "full", "apply-to": "queues", "definition": {"max-length": 20, "overflow": "reject-publish"}}
+    destination.api("PUT", f"policies/{team.vhost}/bound", bound)
+    limit_size(destination, 1000)
+    team.callback(limit_size, destination, DEFAULT_SIZE)
+
+    team.declare("large")
+    team.declare("full")
+    team.write_sheet(["large", "full"])
+    team.await_statistics()
+    if direction == "back":
+        team.migrate("back", "1", "--absent", "large", "--absent", "full")
+
+    team.publish(origin, "large", range(10))
+    team.publish(origin, "large", [10], size=2000)
+    team.publish(origin, "large", range(11, 20))
+    team.publish(destination, "full", range(20))
+    team.publish(origin, "full", range(20, 200))
+    large = team.consume(destination, "large")
+    full = team.consume(destination, "full")
+    team.migrate("shovel", "on", "--once", codes=(1,))
+
+    time.sleep(10)  # several reconnections, and far more nacks than the default limit of 20
+    reasons = ("message size 2000 is larger", "queue is full (max-length 20)", "lifts that queue's delivery limit")
+    until(lambda: all(map(team.migrate("status").__contains__, reasons)))
+
+    # The messages before the large one have left, so they are not sent again on each reconnection.
+    until(lambda: origin.api("GET", f"queues/{team.vhost}/large")["messages"] <= 10)
+
+    limit_size(destination, DEFAULT_SIZE)
+    assert full.receive(range(200)) == list(range(200))
+    large.receive(range(20))
+
+    team.migrate(*(("shovel", "on") if direction == "forward" else ("abort",)))
+    assert team.temporary_objects() == []
+
+
+def test_consumers_return_while_no_command_runs_and_abort_brings_back_the_rest(team):
+    team.declare("single", single_active_consumer=True)
+    team.declare("sole", queue_type="classic")
+    team.declare("parked", delivery_limit=5)
+    team.declare("history", queue_type="stream")
+    for queue in ("single", "sole", "parked", "history"):
+        team.publish(team.source, queue, range(5))
+    team.write_sheet(["single", "sole"], shovel_despite_limit=["parked"])
+    moved = [team.consume(team.target, queue) for queue in ("single", "sole")]
+    team.await_statistics()
+    team.migrate("shovel", "on", "--once", codes=(1,))
+    until(lambda: team.state(team.target, "parked").message_count == 5)
+
+    for consumer in moved:
+        assert consumer.receive(range(5)) == list(range(5))
+        consumer.stop()
+    until(lambda: not any(team.state(team.source, queue).consumer_count for queue in ("single", "sole")))
+
+    team.publish(team.source, "single", [5])
+    restarted = team.consume(team.target, "single")
+    assert restarted.receive([5]) == [5]
+    restarted.stop()
+
+    team.publish(team.target, "single", [6])
+    team.consume(team.source, "sole", exclusive=True)
+    returned = team.consume(team.source, "single")
+    team.source.api("DELETE", f"queues/{team.vhost}/parked")
+    assert "5 messages stay on the target in parked" in team.migrate("abort", codes=(1,))
+
+    team.declare("parked", delivery_limit=5)
+    assert "safe" in team.migrate("abort")
+    assert returned.receive([6]) == [6]
+    assert team.state(team.source, "parked").message_count == 5
+    assert team.temporary_objects() == []
+
+
+@pytest.mark.drill
+def test_a_fixed_delivery_limit_costs_no_message(team):
+    limit_size(team.target, 1000)
+    team.callback(limit_size, team.target, DEFAULT_SIZE)
+    team.declare("strict", delivery_limit=2)
+    team.publish(team.source, "strict", [0], size=2000)
+    worker = team.consume(team.target, "strict")
+    team.write_sheet(["strict"])
+    team.await_statistics()
+    assert "shovel_despite_limit" in team.migrate("run")
+
+    team.write_sheet(["strict"], shovel_despite_limit=["strict"])
+    team.migrate("run")
+    time.sleep(10)  # reconnections would have used up the limit
+    assert "shovel off --now" in team.migrate("status")
+
+    limit_size(team.target, DEFAULT_SIZE)
+    team.migrate("shovel", "off", "--now")
+    team.migrate("run")
+    assert worker.receive([0]) == [0]
+    team.migrate("shovel", "on")
+
+
+@pytest.mark.parametrize("ending", ["finish", pytest.param("abort", marks=pytest.mark.drill)])
+def test_a_migration_that_release_0_8_began_can_end(team, tmp_path, ending):
+    released = check_out(RELEASE_0_8, tmp_path / "released")
+    for queue in ("work", "parked"):
+        team.declare(queue)
+        team.publish(team.source, queue, range(5))
+    team.declare("history", queue_type="stream")
+    team.publish(team.source, "history", range(5))
+    team.write_sheet(["work"])
+
+    worker = team.consume(team.target, "work")
+    team.migrate("federate", "on", project=released)
+    team.await_statistics()
+    until(lambda: "3 shovels" in team.migrate("shovel", "on", "--once", codes=(1,), project=released))
+    worker.receive(range(5))
+    until(lambda: team.state(team.target, "parked").message_count == 5)
+
+    if ending == "finish":
+        team.migrate("run", "--yes")
+        team.publish(team.source, "parked", [5])
+        team.migrate("shovel", "on")
+        team.migrate("federate", "off")
+        assert "stream history" in team.migrate("verify")
+    else:
+        worker.stop()
+        team.consume(team.source, "work")
+        team.publish(team.target, "parked", [5])
+        team.migrate("abort")
+
+    parked = team.consume(team.target if ending == "finish" else team.source, "parked")
+    assert parked.receive(range(6)) == list(range(6))
+    assert parked.keys[5] == "order.new"
+    assert team.temporary_objects() == []
