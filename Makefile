@@ -87,7 +87,7 @@ test-all: dev ## `make test`, then every other test: hours. Skips what has passe
 
 test-combinations: ## run random client actions on all pairs of queue features, on three brokers with a new seed
 	@./setup.sh lab
-	@tests/progress.sh combinations .venv/bin/pytest -q -s -m drill tests/lab/apart/test_combinations.py
+	@tests/progress.sh combinations .venv/bin/pytest -q -s -m drill tests/lab/apart/test_combinations.py tests/lab/apart/test_dead_letter_combinations.py
 
 test-nfs: ## run a node's storage code on a real NFS client in QEMU, through power cuts and an outage
 	@./setup.sh nfs
@@ -168,11 +168,11 @@ drill: setup ## run all drills (or DRILL) against ENV; reports go to drill-repor
 
 drill-changes: ## test live changes and every alarm, in separate labs
 	@./setup.sh clients
-	@.venv/bin/pytest -q -x -m drill tests/lab --ignore tests/lab/clients --deselect tests/lab/apart/test_qualify.py --deselect tests/lab/test_migration_drill.py --deselect tests/lab/apart/test_migration.py
+	@.venv/bin/pytest -q -x -m drill tests/lab --ignore tests/lab/clients --deselect tests/lab/apart/test_qualify.py --ignore-glob '*/test_migration*.py'
 
-drill-migration: ## test migration, rollback and node loss with up to 60 services
+drill-migration: ## test migration with a new seed, old sources (needs micromamba), rollback, and 60 services with a node loss
 	@./setup.sh lab
-	@.venv/bin/pytest -q -s -x -m drill tests/lab/apart/test_migration.py tests/lab/test_migration_drill.py
+	@.venv/bin/pytest -q -s -x -m drill tests/lab/apart/test_migration*.py tests/lab/test_migration_drill.py
 
 LOCK := .venv/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
     --no-annotate --no-emit-package pip --custom-compile-command "make requirements" pyproject.toml
