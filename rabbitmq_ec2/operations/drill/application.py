@@ -109,7 +109,7 @@ class Application:
             with suppress(AMQPError, OSError), pika.BlockingConnection(login) as connection:
                 channel = connection.channel()
                 while not self._stop_watching.wait(SAMPLE_SECONDS):
-                    length = channel.queue_declare("delayed", passive=True).method.message_count
+                    length = channel.queue_declare("delayed", passive=True).method.message_count or 0
                     self.delayed.lengths.append((time.time(), length))
 
     def drain(self) -> None:
