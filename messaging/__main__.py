@@ -115,7 +115,7 @@ def parser() -> argparse.ArgumentParser:
     part.add_argument("--exchange", action="append", default=[], help="move only events for this exchange; repeatable")
     part.add_argument("--empty", action="store_true", help="take nothing: the old tables are another service's")
     status.add_argument("queue", nargs="*", help="queues to check, including dead-letter queues")
-    replay.add_argument("--force", action="store_true", help="do not wait for consumers, even if messages can expire")
+    replay.add_argument("--force", action="store_true", help="send even if a TTL or a policy can drop messages")
     purge.add_argument("--expect", default="", metavar="DIGEST", help="delete only if the dry run printed this digest")
     dead.add_argument("--messages", action="store_true", help="show each message's headers and first bytes")
     park.add_argument("--reason", default="by hand", help="reason to store with the events")

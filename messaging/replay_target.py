@@ -33,9 +33,14 @@ class Obstacle(Enum):
     ELSEWHERE = "another consumer of the dead-letter queue has it"
     EXPIRING = "it could expire in queue {}: start a consumer, or accept that with --force"
     BUSY = "the consumers of queue {} are busy, so it could expire: repeat later, or accept that with --force"
+    BACKLOG = "queue {} has a backlog: repeat later, or add --force if no policy gives it a TTL or a drop-head limit"
+    UNMEASURED = "queue {} has a limit in bytes, and AMQP does not tell how much is free: repeat when it is empty"
     UNCERTAIN = "queue {} or its consumers did not take a message in time; what was sent last can arrive twice"
     UNKNOWN = "the limits of queue {} cannot be read: start a consumer, or add --force if it has none"
-    DROPPING = "queue {} stopped growing, so a policy may have dropped its oldest message: start a consumer first"
+    DROPPING = (
+        "queue {} stopped growing, so a policy may have dropped its oldest message, and two can arrive twice: "
+        "start a consumer first, or add --force if its application polls and it has no drop-head limit"
+    )
 
 
 @dataclass(frozen=True)
@@ -136,11 +141,13 @@ class Target:
         waiting = 0 if self.is_paced else self._ready
         self._free_messages = limits.length - waiting
         if limits.size < math.inf and not limits.overflow.startswith("reject-publish"):
-            self._free_bytes = 0 if waiting else limits.size  # AMQP does not tell the size of what waits
+            self._free_bytes = limits.size
+            if waiting:
+                self.obstacle = self.obstacle or Obstacle.UNMEASURED
 
     def _hand_over(self, publish: Callable[[], Obstacle | None]) -> Obstacle | None:
         if not self._is_empty_by(time.monotonic() + PATIENCE_SECONDS):
-            return Obstacle.BUSY
+            return Obstacle.BUSY if self._limits.is_complete else Obstacle.BACKLOG
 
         # If the queue is empty before the TTL is over, the message has not expired.
         deadline = time.monotonic() + min(PATIENCE_SECONDS, self._limits.ttl_seconds)

@@ -92,6 +92,27 @@ def test_a_broker_that_confirms_nothing_ends_the_replay(server: AmqpServer, monk
         sweep(server, Act.REPLAY)
 
 
+@pytest.mark.parametrize(
+    ("consumers", "limits", "advice"),
+    [
+        (0, Limits(size=10**8), "repeat when it is empty"),
+        (1, Limits(), "--force if no policy gives it a TTL or a drop-head limit"),
+        (1, Limits(ttl_seconds=60, is_complete=True), "it could expire"),
+    ],
+)
+def test_a_backlog_stops_a_replay_with_the_true_reason(
+    server: AmqpServer, monkeypatch: pytest.MonkeyPatch, consumers: int, limits: Limits, advice: str
+) -> None:
+    monkeypatch.setattr("messaging.replay_target.PATIENCE_SECONDS", 0)
+    monkeypatch.setattr("messaging.queue_probe.QueueProbe.counts", lambda *_: (1, consumers))
+    names = add(server, "orders", 2)
+
+    [reason] = sweep(server, Act.REPLAY, limits_of=lambda _: limits).left
+
+    assert advice in reason
+    assert ids(server, "orders.dead") == names
+
+
 def test_the_stricter_of_argument_and_policy_counts() -> None:
     arguments = {"x-max-length": 10, "x-overflow": "reject-publish"}
     policy = {"max-length": 5, "overflow": "drop-head", "message-ttl": 0}
