@@ -30,6 +30,8 @@ QUIET_SECONDS = 90.0
 """Without a new effect for so long, what is missing does not come."""
 FOLLOW_SECONDS = 400.0
 """For a command that waits for people. It is killed then, and the rehearsal fails."""
+OWNERS = 100
+"""Services that can move at the same time: all of a wave."""
 
 console = Console(highlight=False, soft_wrap=True)
 
@@ -59,15 +61,17 @@ def declare(broker: Broker, lines: int) -> None:
                 broker.change("POST", f"bindings/%2F/e/{kind.consumes}/q/{name}", {"routing_key": f"line.{line}"})
 
 
-def write_sheet(file: Path, lines: int, sides: Mapping[str, Any], battery_size: int) -> None:
-    """What the owners would have filled in. The producers of every other line are told to move first."""
+def write_sheet(
+    file: Path, lines: int, sides: Mapping[str, Any], battery_size: int, *, follows_plan: bool = False
+) -> None:
+    """What the owners would have filled in. Unless `follows_plan`, the producers of every other line move first."""
     services = {
         f"{kind.name}-{line}": {
             "owner": f"team {kind.name}",
             "risk": 2 + line % 3,
             **({"consumes": [f"{kind.name}-{line}"], "idempotent": True} if kind.consumes else {}),
             **({"publishes": [kind.publishes] + ([LATER] if not kind.consumes else [])} if kind.publishes else {}),
-            **({"wave": 1} if not kind.consumes and moves_producers_first(line) else {}),
+            **({"wave": 1} if not (kind.consumes or follows_plan) and moves_producers_first(line) else {}),
         }
         for line in range(lines)
         for kind in KINDS
@@ -122,7 +126,7 @@ class WarRoom:
         limit = Timer(FOLLOW_SECONDS, tool.kill)
         limit.start()
         side, wave, moves = "", 0, []
-        with ThreadPoolExecutor(10) as people:
+        with ThreadPoolExecutor(OWNERS) as people:
             for line in tool.stdout:
                 console.print(f"  {line.rstrip()}", markup=False)
                 if found := re.match(r"Wave (\d+): these (move|return)", line):
@@ -137,7 +141,7 @@ class WarRoom:
         for move in moves:
             move.result()
         code = tool.wait()
-        assert code == (-9 if kill_in else 0), f"exit code {code}"
+        assert code == (-9 if kill_in else 0), f"`migrate {' '.join(arguments)}` ended with exit code {code}"
 
     def _say(self, *arguments: str) -> None:
         seconds = time.monotonic() - self.began
@@ -182,44 +186,49 @@ def rehearse(sheet: Path, fleet: Fleet, story: Story, project: Path = Path()) ->
     return wrong + fleet.ledger.broken
 
 
-def straight_on(room: WarRoom) -> Mapping[str, float]:
+def straight_on(room: WarRoom, *, federates: bool = False) -> Mapping[str, float]:
     """A day on which nothing happens."""
-    _prepare(room)
+    _prepare(room, federates=federates)
     room.follow("run", "--yes")
     waited = dict(room.fleet.ledger.waited)
-    _finish(room)
+    _finish(room, federates=federates)
     return waited
 
 
-def with_everything_that_happens(room: WarRoom, disturbance: Callable[[], None] = lambda: None) -> Mapping[str, float]:
+def with_everything_that_happens(
+    room: WarRoom, disturbance: Callable[[], None] = lambda: None, *, federates: bool = False
+) -> Mapping[str, float]:
     """The tool is killed and run again, all is aborted and begun anew, and one wave returns and moves again.
     `disturbance`: comes as the third wave moves."""
-    _prepare(room)
+    _prepare(room, federates=federates)
     room.follow("run", "--yes", kill_in=2)
     room.follow("abort")
-    room.call("federate", "on")
+    if federates:
+        room.follow("federate", "on")
     room.fleet.ledger.waited.clear()
     room.follow("run", "--yes", kill_in=2)
     room.follow("run", "--yes", at={3: disturbance})
     waited = dict(room.fleet.ledger.waited)
     room.follow("back", "2")
     room.follow("run", "--yes")
-    _finish(room)
+    _finish(room, federates=federates)
     return waited
 
 
-def _prepare(room: WarRoom) -> None:
+def _prepare(room: WarRoom, *, federates: bool) -> None:
     time.sleep(5)  # until the source's statistics know the services
     room.call("plugins", "on")
     room.call("topology", "--yes")
     console.print(room.call("preflight", expect=(0, 6)), markup=False)
     console.print(room.call("plan"), markup=False)
-    room.call("federate", "on")
+    if federates:
+        room.follow("federate", "on")
 
 
-def _finish(room: WarRoom) -> None:
-    room.call("shovel", "on")
-    room.call("federate", "off")
+def _finish(room: WarRoom, *, federates: bool) -> None:
+    room.follow("shovel", "on")
+    if federates:
+        room.call("federate", "off")
     room.call("plugins", "off", expect=(0, REFUSED))
 
 
@@ -239,7 +248,6 @@ def report(fleet: Fleet, expected: set[str], waited: Mapping[str, float], second
     effects, ledger = fleet.effects(), fleet.ledger
     missing, unknown = expected - effects.keys(), effects.keys() - expected
     twice = [effect for effect, times in effects.items() if times != 1]
-    copies = sum(ledger.deliveries.values()) - len(ledger.deliveries)
     table = Table("metric", "value", box=None, title=f"{len(fleet.services)} services moved in {seconds:.0f} s")
     rows: dict[str, object] = {
         "orders confirmed": len(ledger.placed),
@@ -247,7 +255,7 @@ def report(fleet: Fleet, expected: set[str], waited: Mapping[str, float], second
         "effects expected": len(expected),
         "effects missing": len(missing),
         "effects that happened twice": len(twice),
-        "duplicates ignored": copies,
+        "duplicates ignored": ledger.duplicates(),
         "delayed orders that came early": ledger.early,
     }
     for first, words in ((False, "consumers first"), (True, "producers first")):

@@ -87,6 +87,10 @@ class Ledger:
     is_closed: bool = False
     """Nobody counts any more: a shop need not wait for its last confirm."""
 
+    def duplicates(self) -> int:
+        """Deliveries of an order to a service that had received it before."""
+        return self.deliveries.total() - len(self.deliveries)
+
 
 class Service:
     """One service, on one cluster at a time. To move it is to stop it and to start it with another URL."""

@@ -1,20 +1,32 @@
-"""What the rehearsals of a migration have in common: the services' tables, in this process, and the sheet."""
+"""What the rehearsals of a migration have in common: two brokers, the services' tables, and the sheet."""
 
 import logging
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from examples.fleet.rehearsal import Story, declare, rehearse, user_url, write_sheet
-from examples.fleet.services import EFFECTS, Fleet
+from examples.fleet.services import EFFECTS, Fleet, Ledger
 from messaging.schema import inbox_table, outbox_table
 from messaging.testing.dynamodb import FakeDynamoDB
+from rabbitmq_ec2.cluster.configuration import Queues
+from rabbitmq_ec2.cluster.declarations import Declarations
+from rabbitmq_ec2.cluster.migration_plugins import PLUGINS
+from rabbitmq_ec2.lab.images.debian import DEBIAN, OLD_DEBIAN
+from rabbitmq_ec2.lab.images.image import ensure_image
+from rabbitmq_ec2.lab.paths import cache_directory
+from rabbitmq_ec2.node.packages.compile_plugin import NAME
+from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
+from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.operations.clients.broker import broker_at
 from rabbitmq_ec2.operations.clients.deployment import Credentials
-from tests.lab.apart.brokers import AMQP, API, Brokers
+from tests.lab.apart.brokers import AMQP, API, CONFIGURATION, Brokers, plain_brokers
 from tests.lab.deployed import PROJECT
+
+HASH_EXCHANGE = "rabbitmq_consistent_hash_exchange"
 
 
 class LineTables:
@@ -43,6 +55,41 @@ class LineTables:
         return call
 
 
+@contextmanager
+def broker_pair(
+    directory: Path, cluster: int, *, is_stock: bool = True, statistics_seconds: int = 0
+) -> Iterator[dict[str, Brokers]]:
+    """A `source`, and a `target` with the next cluster number and a deployed node's plugin, settings and policies.
+
+    The source is stock RabbitMQ 4.0, or else like the target. `statistics_seconds` replaces the interval of both.
+    """
+    deployed = (PROJECT / "userdata/rabbitmq/rabbitmq.conf").read_text().splitlines()
+    settings = [line for line in deployed if line.startswith(("quorum_queue.property", "collect_statistics"))]
+    ours = (DEBIAN, (NAME, HASH_EXCHANGE, *PLUGINS), settings)
+    stock = (OLD_DEBIAN, (HASH_EXCHANGE,), ["default_queue_type = classic"])
+    interval = [f"collect_statistics_interval = {statistics_seconds * 1000}"] if statistics_seconds else []
+
+    with ExitStack() as stack:
+        pair: dict[str, Brokers] = {}
+        for side, (recipe, plugins, lines) in (("source", stock if is_stock else ours), ("target", ours)):
+            image = ensure_image(cache_directory(), recipe)
+            configuration = "\n".join([CONFIGURATION, f"cluster_name = {side}", *lines, *interval, ""])
+            with patch("tests.lab.apart.brokers.CONFIGURATION", configuration):
+                brokers = plain_brokers(image, directory / side, 1, plugins=plugins, cluster=cluster + len(pair))
+                pair[side] = stack.enter_context(brokers)
+
+        apply_cluster_policies(pair["target"])
+        yield pair
+
+
+def apply_cluster_policies(cluster: Brokers) -> None:
+    """What a node's agent does for every virtual host."""
+    limits = Queues(max_length=10**6, max_length_bytes=10 * 2**30, delivery_limit=20)
+    run = Run(broker_at(f"http://127.0.0.1:{cluster.port(API)}", Credentials("guest", "guest")), Declarations(limits))
+    ReconcileLimits().hold(run)
+    assert not run.problems, run.problems
+
+
 def side_of(cluster: Brokers, directory: Path, address: str = "127.0.0.1") -> dict[str, str]:
     """Plain brokers in a sheet. `address`: where the other cluster reaches them."""
     password = directory / "password"
@@ -66,19 +113,29 @@ def move_fleet(
     wave_size: int,
     project: Path = PROJECT,
     rate: float = 0.5,
-) -> list[str]:
+    follows_plan: bool = False,
+) -> tuple[list[str], Ledger]:
     """Rehearse with a fleet. `addresses`: of both clusters for services. `project`: has the target's environment, if it
     has one. `rate`: orders a second in a line. What the services log is in `services.log`.
 
-    Returns what went wrong.
+    Returns what went wrong, and what the services saw.
     """
     sheet = directory / "migration.yaml"
-    write_sheet(sheet, lines, sides, wave_size)
+    write_sheet(sheet, lines, sides, wave_size, follows_plan=follows_plan)
     declare(broker_at(sides["source"]["management"], Credentials("guest", "guest")), lines)
     clients = [LineTables(line) for line in range(lines)]
     fleet = Fleet(clients, lambda side, name: user_url(addresses[side], name), rate)
     with logged(directory / "services.log"):
-        return rehearse(sheet, fleet, story, project)
+        return rehearse(sheet, fleet, story, project), fleet.ledger
+
+
+def move_fleet_between(
+    pair: Mapping[str, Brokers], directory: Path, lines: int, story: Story, **options: Any
+) -> tuple[list[str], Ledger]:
+    """`move_fleet` on a `broker_pair`."""
+    sides = {side: side_of(cluster, directory) for side, cluster in pair.items()}
+    addresses = {side: about["amqp"] for side, about in sides.items()}
+    return move_fleet(directory, lines, sides, addresses, story, **options)
 
 
 @contextmanager

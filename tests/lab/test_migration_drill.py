@@ -105,7 +105,7 @@ def test_sixty_services_move_and_a_node_is_lost(target: Lab, changed_project: Pa
         sides = {"source": side_of(source, tmp_path, router), "target": {"environment": NAME}}
         host, port = target.amqp_address()
         addresses = {"source": f"amqp://127.0.0.1:{source.port(AMQP)}", "target": f"amqp://{host}:{port}"}
-        wrong = move_fleet(
+        wrong, _ = move_fleet(
             tmp_path,
             LINES,
             sides,
