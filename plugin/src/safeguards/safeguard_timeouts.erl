@@ -68,7 +68,11 @@ i(_, {?MODULE, Whose}, Channel) ->
                   end,
     Held = Uncommitted ++ lqueue:to_list(field(unacked_message_q, Channel)),
 
+    %% Nothing shows when a consumer with automatic acknowledgments has processed what it was sent.
+    Automatic = [Q || _ := {Q, {_NoAck = true, _, _, _}} <- field(consumer_mapping, Channel), amqqueue:is_durable(Q)],
+
     case [field(delivery_tag, Delivery) || Delivery <- Held, belongs_to(Whose, Delivery)] of
+        _ when Whose =:= all, Automatic =/= [] -> unknown;
         [] -> none;
         Tags -> {lists:min(Tags), lists:max(Tags)}
     end;

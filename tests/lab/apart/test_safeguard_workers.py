@@ -98,6 +98,18 @@ def a_job_on_another_channel_may_finish_and_commit(_broker, channel, name):
     assert_is_disconnected(channel)
 
 
+def automatic_acknowledgments_count_as_running_jobs_only_on_a_durable_queue(_broker, channel, name):
+    consume(channel, channel.queue_declare("", durable=True, exclusive=True).method.queue, auto_ack=True)
+    consume(channel, "amq.rabbitmq.reply-to", auto_ack=True)
+    with channel.connection.channel() as other:
+        queue(other, f"{name}.other")
+        consume(other, f"{name}.other", auto_ack=True)
+        channel.basic_ack(start_slow_job(channel, name))
+        assert_stays_connected(channel)
+
+    assert_is_disconnected(channel)
+
+
 def consumers_of_other_queues_or_connections_are_no_successors(broker, channel, name):
     channel.basic_ack(start_slow_job(channel, name))
     channel.basic_ack(*start_other_job(channel, name))
@@ -148,6 +160,7 @@ SCENARIOS = (
     a_long_name_in_any_script_fits_the_reason,
     a_channel_that_is_never_idle_is_disconnected,
     a_job_on_another_channel_may_finish_and_commit,
+    automatic_acknowledgments_count_as_running_jobs_only_on_a_durable_queue,
     consumers_of_other_queues_or_connections_are_no_successors,
     the_backlog_does_not_expire_before_the_worker_is_back,
     a_worker_that_consumes_again_stays,
