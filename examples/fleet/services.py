@@ -33,7 +33,7 @@ from messaging import (
     Worker,
 )
 from messaging.inbox import Outcome
-from messaging.publishing import Fate, Outgoing
+from messaging.publishing import Fate, Outgoing, Receipt
 
 ORDERS, PAYMENTS, LATER = "orders", "payments", "later"
 DEAD = "fleet.dead"
@@ -92,6 +92,21 @@ class Ledger:
         return self.deliveries.total() - len(self.deliveries)
 
 
+class _ExitingPublisher(PikaPublisher):
+    """Stays closed, as if its process had exited. A relay that outlasts its grace period would connect again."""
+
+    _has_exited = False
+
+    def publish(self, messages: Sequence[Outgoing]) -> list[Receipt]:
+        if self._has_exited:
+            return [Receipt(Fate.UNKNOWN, "the service has stopped")] * len(messages)
+        return super().publish(messages)
+
+    def close(self) -> None:
+        self._has_exited = True
+        super().close()
+
+
 class Service:
     """One service, on one cluster at a time. To move it is to stop it and to start it with another URL."""
 
@@ -108,7 +123,7 @@ class Service:
     def start(self, url: str) -> None:
         """Work against one cluster."""
         self._stop = threading.Event()
-        publisher = self._publisher = PikaPublisher([url], name=self.name)
+        publisher = self._publisher = _ExitingPublisher([url], name=self.name)
         loops: list[Callable[[], None]] = []
         if self.kind.consumes:
             nudge: Callable[[], None] = lambda: None  # noqa: E731
