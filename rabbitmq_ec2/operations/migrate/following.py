@@ -55,7 +55,8 @@ class Follower:
         allowed = [shovel for shovel in wanted if shovel not in refused]
 
         vhosts = self._migration.vhosts()
-        stopped = [shovel for shovel in existing if shovel.vhost in vhosts and shovel not in allowed]
+        kept = [*allowed, *(shovel for shovel in refused if self._prevents_expiry(shovel, source, target))]
+        stopped = [shovel for shovel in existing if shovel.vhost in vhosts and shovel not in kept]
         for shovel in stopped:
             self._shovels.stop(shovel)
 
@@ -92,6 +93,12 @@ class Follower:
         """Those of the cluster that each direction empties."""
         return {"forward": DeliveryLimits(self._sides.source), "back": DeliveryLimits(self._sides.target)}
 
+    def _prevents_expiry(self, shovel: Shovel, source: View, target: View) -> bool:
+        """Whether it must outlast its destination. Consumers declare that again, but not the queue that feeds it."""
+        emptied, filled = shovel.ends(source, target)
+        is_needed = emptied.queues[shovel.place].expires and shovel.place not in filled.queues
+        return is_needed and self._shovels.has_inlet(shovel)
+
     def _ensure(
         self, shovel: Shovel, existing: Mapping[Shovel, Options | None], source: View, target: View, intent: Intent
     ) -> None:
@@ -109,7 +116,7 @@ class Follower:
             self._shovels.stop(shovel)
 
         options = Options(
-            pauses=shovel.direction == "forward" and is_consumed,
+            pauses=shovel.direction == "forward" and is_consumed and not emptied.queues[shovel.place].expires,
             reconnects=fixed_limit(emptied.queues[shovel.place]) is None,
         )
         self._shovels.start(shovel, source, target, options)

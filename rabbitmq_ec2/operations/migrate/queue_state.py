@@ -59,6 +59,11 @@ class Queue:
         return self.kind != "stream" and not (self.is_temporary or is_internal)
 
     @property
+    def expires(self) -> bool:
+        """Whether RabbitMQ deletes it, with its bindings, after some time without a consumer."""
+        return bool(self._values("expires"))
+
+    @property
     def forwards_expired(self) -> bool:
         """Whether its messages go on to other queues after a TTL. Without consumers, that makes it a delay queue."""
         exchanges = self._values("dead-letter-exchange")

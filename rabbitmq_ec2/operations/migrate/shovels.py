@@ -85,6 +85,11 @@ class Shovels:
         """Whether its user and its way into the destination queue still exist."""
         return _user(shovel) in self.users() and self._inlets.is_open(shovel.place, shovel.direction)
 
+    def has_inlet(self, shovel: Shovel) -> bool:
+        """Whether it exists, and is refused if its destination is missing. The default exchange would drop messages."""
+        items = self._target.ours("parameters", "shovel")
+        return any(_shovel(item) == shovel and "dest-queue" not in item["value"] for item in items)
+
     def start(self, shovel: Shovel, source: View, target: View, options: Options | None = None) -> None:
         """Begin to carry. Raises OperationError where an application consumes on the side that is emptied."""
         demand_plugin(self._target, PLUGIN)

@@ -98,6 +98,28 @@ def test_a_shovel_to_a_deleted_queue_is_removed():
     assert pair.shovels() == []
 
 
+@pytest.mark.parametrize("about", [{"arguments": {"x-expires": 9}}, {"effective_policy_definition": {"expires": 9}}])
+def test_an_expiring_queue_keeps_its_shovel_while_its_consumers_are_down(about):
+    pair = moved(**about)
+    pair.follow()
+    assert not pair.definition()["src-consumer-args"][PAUSES]
+
+    pair.target.serves()
+    pair.target.holds()
+    assert "the target has no such queue" in pair.follow()
+    assert pair.shovels() == ["forward q"]
+
+
+def test_an_expiring_queue_keeps_no_shovel_that_would_drop_its_messages():
+    pair = moved(arguments={"x-expires": 9})
+    pair.follow()
+    pair.definition()["dest-queue"] = "q"
+
+    pair.target.holds()
+    pair.follow()
+    assert pair.shovels() == []
+
+
 def test_a_full_destination_is_named():
     pair = moved()
     pair.source.lists["consumers"] = [consumer("q", "migration / forward q") | {"arguments": {"x-priority": -1000}}]
