@@ -47,6 +47,12 @@ def delay_queues(migration: Migration, source: View, target: View, of: View) -> 
     return {place for place, queue in of.queues.items() if place[0] in vhosts and queue.forwards_expired} - work_queues
 
 
+def unmoved_queues(migration: Migration, source: View, target: View) -> list[Place]:
+    """The queues of services that are connected only to the source. One that polls has no consumer there."""
+    services = migration.services.items()
+    return queues_of(migration, [name for name, one in services if source.of(name, one) and not target.of(name, one)])
+
+
 def queues_of(migration: Migration, services: Collection[str]) -> list[Place]:
     """The queues that only these services consume."""
     return [place for place, names in migration.queues().items() if all(name in services for name in names)]

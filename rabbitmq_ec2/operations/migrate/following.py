@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from rabbitmq_ec2.cluster.errors import Rejected
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.migrate.delivery_limits import DeliveryLimits, fixed_limit
-from rabbitmq_ec2.operations.migrate.directions import Intent, direction
+from rabbitmq_ec2.operations.migrate.directions import Intent, direction, unmoved_queues
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
 from rabbitmq_ec2.operations.migrate.obstacles import Obstacle, Obstacles
 from rabbitmq_ec2.operations.migrate.shovels import Direction, Options, Shovel, Shovels
@@ -49,7 +49,9 @@ class Follower:
         limits = self._limits()
         obstacles = Obstacles(self._migration, self._sides, source, target)
 
-        intent = replace(intent, returning={*intent.returning, *self._stranded(source, target)})
+        unmoved = unmoved_queues(self._migration, source, target)
+        unconsumed = {place: way for place, way in intent.unconsumed.items() if way == "back" or place not in unmoved}
+        intent = replace(intent, unconsumed=unconsumed, returning={*intent.returning, *self._stranded(source, target)})
         wanted = wanted_shovels(self._migration, source, target, list(existing), intent)
         refused = {shovel: obstacle for shovel in wanted if (obstacle := obstacles.to_starting(shovel))}
         allowed = [shovel for shovel in wanted if shovel not in refused]

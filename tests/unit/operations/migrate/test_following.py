@@ -52,6 +52,18 @@ def test_a_consumer_counts_before_its_channel_is_listed():
     assert pair.shovels() == ["forward q"]
 
 
+def test_an_absent_service_keeps_its_messages_while_it_polls_the_source():
+    pair = FakePair()
+    connections = [{"name": "a", "user": "app", "vhost": "/"}]
+    pair.source.lists["connections"] = connections
+    pair.follow(unconsumed={PLACE: "forward"})
+    assert pair.shovels() == []
+
+    pair.target.lists["connections"] = connections
+    pair.follow(unconsumed={PLACE: "forward"})
+    assert pair.shovels() == ["forward q"]
+
+
 def test_a_shovel_does_not_pause_once_its_service_is_absent():
     pair = moved()
     pair.follow()
