@@ -77,7 +77,10 @@ class Obstacles:
         options = self._options.get(shovel)
 
         if options and options.pauses and shovel.place not in {*filled.consumers, *emptied.shoveled}:
-            paused = Obstacle("its shovel pauses until the queue has a consumer on the target")
+            paused = Obstacle(
+                "its shovel pauses until the queue has a consumer on the target. "
+                "If its service starts only when messages wait there, use `migrate run --absent SERVICE`."
+            )
             return paused if self.has_backlog(shovel) else None
 
         if failure := self._failures.get(shovel):
