@@ -63,7 +63,8 @@ class Inlets:
         side = self._destination(direction)
         local = f"amqp:///{quoted(vhost)}"
         if _needs_default_exchange(side, place):
-            return Inlet(local, {"dest-queue": queue}, r"^amq\.default$")
+            # The shovel declares the queue passively, for which RabbitMQ 4.3 requires some permission on it.
+            return Inlet(local, {"dest-queue": queue}, rf"^(amq\.default|{re.escape(queue)})$")
 
         name = _lasting(place)
         _declare(side, place, name)

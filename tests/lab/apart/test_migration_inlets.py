@@ -1,6 +1,7 @@
 """What consumers receive through an inlet. One broker plays both clusters, and the shovel empties its queue `old`."""
 
 import time
+from dataclasses import replace
 from uuid import uuid4
 
 import pika
@@ -125,6 +126,18 @@ def test_a_restricted_worker_gets_a_route_that_it_may_retry_to_unless_that_loses
 
     assert inlets.open((vhost, "new"), "back").keys == {"dest-queue": "new"}
     assert is_lasting(inlets.open((vhost, "other"), "back").keys["dest-exchange"])
+
+
+def test_the_write_permission_lets_a_shovel_use_the_default_exchange(broker, vhost, channel, inlets):
+    broker.api("PUT", "users/mover", {"password": "mover", "tags": ""})
+    broker.api("PUT", f"permissions/{vhost}/mover", {"configure": "", "write": "^restricted$", "read": ""})
+    inlet = inlets.open((vhost, "new"), "back")
+    broker.api("PUT", f"permissions/{vhost}/mover", {"configure": "", "write": inlet.write, "read": ""})
+    channel.basic_publish("", "old", b"")
+
+    start_shovel(broker, vhost, replace(inlet, local_uri=f"amqp://mover:mover@/{vhost}"))
+
+    assert receive(channel, "new")[0].exchange == ""
 
 
 @pytest.mark.usefixtures("channel")
