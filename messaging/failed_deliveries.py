@@ -9,6 +9,7 @@ from collections import OrderedDict
 from messaging.message import Message
 
 DELIVERY_COUNT = "x-delivery-count"
+ACQUIRED_COUNT = "x-acquired-count"
 REMEMBERED_REDELIVERIES = 10_000
 """Messages. This bounds the memory for those that another consumer has finished."""
 
@@ -24,10 +25,13 @@ class FailedDeliveries:
         if not message.redelivered:
             return 0  # a producer or a shovel can set the header too
 
-        reported = message.headers.get(DELIVERY_COUNT)
-        if not (isinstance(reported, int) and 0 <= reported < 2**31):
-            reported = 0
-        return max(reported, self._seen.get(_key(message), 0))
+        reported = _counter(message, DELIVERY_COUNT)
+        remembered = self._seen.get(_key(message), 0)
+
+        # More failures than deliveries date from before a replay: another consumer dead-lettered the message.
+        if deliveries := _counter(message, ACQUIRED_COUNT) or reported:
+            remembered = min(remembered, deliveries)
+        return max(reported, remembered)
 
     def add(self, message: Message) -> None:
         """Note that this delivery failed, or never finished."""
@@ -42,6 +46,11 @@ class FailedDeliveries:
         """Call it when the message is acknowledged, so that a replay starts at zero."""
         if message.redelivered:
             self._seen.pop(_key(message), None)
+
+
+def _counter(message: Message, header: str) -> int:
+    value = message.headers.get(header)
+    return value if isinstance(value, int) and 0 <= value < 2**31 else 0
 
 
 def _key(message: Message) -> tuple[str, int]:

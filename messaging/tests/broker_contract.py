@@ -15,7 +15,9 @@ import pytest
 from messaging.consumer import Consumer
 from messaging.delayed_retries import DelayedRetries
 from messaging.errors import InconclusiveError, UnavailableError
+from messaging.failed_deliveries import FailedDeliveries
 from messaging.inbox import Outcome
+from messaging.message import Message
 from messaging.pika_publisher import PikaPublisher
 from messaging.publishing import Fate, Outgoing
 from messaging.retries import Backoff
@@ -204,6 +206,17 @@ class BrokerContract:
 
         assert handler.counts == [0, 1, 2]
         assert (letter.headers["x-failed-exchange"], letter.headers["x-failed-routing-key"]) == ("shop", "order.paid")
+
+    def test_a_replayed_message_has_all_its_attempts_although_another_consumer_gave_it_up(self, client):
+        failures = FailedDeliveries()
+        failures.add(Message("0", b"x", redelivered=True, delivery_count=1))
+
+        client.send(1)
+        with client.channel() as channel:
+            take(channel, 1)
+        [again] = client.drain("orders", 1)
+
+        assert failures.count(Message("0", b"x", redelivered=True, headers=again.headers)) == 1
 
     def test_a_message_that_keeps_ending_its_consumer_is_dead_lettered_untried(self, client):
         client.send(1)
