@@ -37,7 +37,16 @@ revived(Msg) ->
                                         end,
 
     Fresh = maps:without([ttl, delivery_count, acquired_count, <<"x-opt-delivery-time">> | ?COUNTS], Annotations),
-    {mc, Protocol, Data, Fresh#{?ANN_EXCHANGE => Exchange, ?ANN_ROUTING_KEYS => message_backup_terms:routing_keys(Keys)}}.
+    Routed = Fresh#{?ANN_EXCHANGE => Exchange, ?ANN_ROUTING_KEYS => message_backup_terms:routing_keys(Keys)},
+    lists:foldl(fun without_count/2, {mc, Protocol, Data, Routed}, ?COUNTS).
+
+%% A publisher or a shovel can have put a count into the message itself. AMQP 1.0 is stored encoded, so it is overridden.
+without_count(Name, {mc, Protocol, _, _} = Msg) ->
+    case mc:x_header(Name, Msg) of
+        undefined -> Msg;
+        _ when Protocol =:= mc_amqpl -> without_headers(fun(Header) -> Header =:= Name end, Msg);
+        _ -> mc:set_annotation(Name, 0, Msg)
+    end.
 
 %% The AMQP 0-9-1 properties and the first bytes, in Base64.
 -spec preview(mc:state()) -> #{properties := binary(), payload := binary()}.
@@ -99,14 +108,15 @@ text(Name, Table) ->
         _ -> <<>>
     end.
 
-without_death_headers({mc, mc_amqpl, Stored, Annotations} = Msg) ->
-    Headers = headers(Msg),
-    IsOfLibrary = not lists:keymember(<<"x-death">>, 1, Headers),
+without_death_headers(Msg) ->
+    IsOfLibrary = not lists:keymember(<<"x-death">>, 1, headers(Msg)),
     IsMark = fun(<<"x-failed-", _/binary>>) -> IsOfLibrary;
-                (Name) -> lists:member(Name, [<<"x-death">> | ?FIRST_DEATH ++ ?LAST_DEATH ++ ?COUNTS])
+                (Name) -> lists:member(Name, [<<"x-death">> | ?FIRST_DEATH ++ ?LAST_DEATH])
              end,
+    without_headers(IsMark, Msg).
 
+without_headers(IsMark, {mc, mc_amqpl, Stored, Annotations} = Msg) ->
     #content{properties = Properties} = Content = rabbit_binary_parser:ensure_content_decoded(Stored),
-    Own = Properties#'P_basic'{headers = [Header || {Name, _, _} = Header <- Headers, not IsMark(Name)]},
+    Own = Properties#'P_basic'{headers = [Header || {Name, _, _} = Header <- headers(Msg), not IsMark(Name)]},
     {mc, mc_amqpl, rabbit_binary_generator:ensure_content_encoded(Content#content{properties = Own, properties_bin = none}), Annotations};
-without_death_headers(Msg) -> Msg.
+without_headers(_, Msg) -> Msg.
