@@ -57,6 +57,7 @@ OTHERWISE = "Check that the address is right and reachable from here, then run t
 def main(arguments: Sequence[str] | None = None) -> int:
     """Returns the exit code."""
     logging.getLogger("pika").setLevel(logging.CRITICAL)  # every error is reported once, in words
+    logging.getLogger("messaging.sweep").setLevel(logging.ERROR)
     words = list(sys.argv[1:] if arguments is None else arguments)
     start = 0  # the options of release 0.1 may precede the command
     while start < len(words) and words[start].startswith(("--table", "--shards", "--key", "--endpoint")):
@@ -105,7 +106,7 @@ def parser() -> argparse.ArgumentParser:
     park = command(commands.park, "park pending events; later events with the same key are held back")
     discard = command(commands.discard, "permanently delete a parked event that can never be published")
     release = command(commands.release, "return parked events to the outbox, in order")
-    replay = command(commands.replay, "republish dead-lettered messages to their source queues")
+    replay = command(commands.replay, "republish dead letters to their source queues; start their consumers first")
     purge = command(commands.purge, "permanently delete dead-lettered messages")
     move = command(commands.move_tables, "move a service's PostgreSQL inbox and outbox into its own schema")
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 import pika
-from pika.exceptions import AMQPError, ChannelClosedByBroker
+from pika.exceptions import AMQPError, ChannelClosedByBroker, ConnectionClosedByBroker
 
 ANSWER_SECONDS = 20.0
 """A queue that does not answer for so long has lost its majority, or is overloaded."""
@@ -66,6 +66,28 @@ class QueueProbe:
                 found[difference["name"]] = _typed(difference["value"], difference["type"])
             else:
                 return found
+
+    def take_back(self, queue: str, body: bytes, properties: Any) -> bool:
+        """Remove the queue's only ready message if it is this one, and nobody has received it. Another is requeued."""
+        if self.counts(queue)[0] != 1:
+            return False
+
+        try:
+            with answered(self._connection):
+                method, found, found_body = self._channel.basic_get(queue)
+        except (ChannelClosedByBroker, ConnectionClosedByBroker):  # no read permission, or a single active consumer
+            self.close()
+            self._connection = self._channel = None
+            return False
+        if not method:
+            return False
+
+        is_own = not (method.redelivered or method.exchange) and (found_body, vars(found)) == (body, vars(properties))
+        if is_own:
+            self._channel.basic_ack(method.delivery_tag)
+        else:
+            self._channel.basic_nack(method.delivery_tag, requeue=True)
+        return is_own
 
     def keep_alive(self) -> None:
         """Send a heartbeat if one is due."""

@@ -1,4 +1,4 @@
-"""How many replayed messages a queue takes without dropping any or letting them expire, judged over AMQP 0-9-1."""
+"""How many replayed messages a queue takes without dropping any or letting them expire, as far as AMQP 0-9-1 tells."""
 
 import math
 import time
@@ -13,13 +13,13 @@ from pika.exceptions import ChannelClosedByBroker
 from messaging.queue_probe import QueueProbe
 
 PATIENCE_SECONDS = 5.0
-"""For consumers to empty their queue. A longer wait would take more expiries under an unseen policy for deliveries."""
+"""For consumers to empty their queue."""
 SHORTEST_TTL_SECONDS = 1.0
 """Below this, a delivery cannot be told from an expiry."""
 POLL_SECONDS = 0.005
 
 PACED = "queue {} gets one message at a time; if its consumers fall behind, the rest stay dead letters"
-UNSEEN_POLICY = "queue {} has no consumer: if a policy gives it a TTL or a length limit, start one before you replay"
+UNSEEN_POLICY = "queue {} has no consumer: until you start one, a TTL or a length limit in a policy can drop messages"
 
 
 class Obstacle(Enum):
@@ -33,12 +33,12 @@ class Obstacle(Enum):
     ELSEWHERE = "another consumer of the dead-letter queue has it"
     EXPIRING = "it could expire in queue {}: start a consumer, or accept that with --force"
     BUSY = "the consumers of queue {} are busy, so it could expire: repeat later, or accept that with --force"
-    BACKLOG = "queue {} has a backlog: repeat later, or add --force if no policy gives it a TTL or a drop-head limit"
+    BACKLOG = "queue {} is busy: repeat later, or add --force if no policy gives it a TTL or a drop-head limit"
     UNMEASURED = "queue {} has a limit in bytes, and AMQP does not tell how much is free: repeat when it is empty"
     UNCERTAIN = "queue {} or its consumers did not take a message in time; what was sent last can arrive twice"
     UNKNOWN = "the limits of queue {} cannot be read: start a consumer, or add --force if it has none"
     DROPPING = (
-        "queue {} stopped growing, so a policy may have dropped its oldest message, and two can arrive twice: "
+        "queue {} stopped growing, so a policy may have dropped its oldest messages, and two can arrive twice: "
         "start a consumer first, or add --force if its application polls and it has no drop-head limit"
     )
 
@@ -110,10 +110,15 @@ class Target:
             self._free_messages -= 1
             self._free_bytes -= size
 
-    def send(self, publish: Callable[[], Obstacle | None]) -> None:
+    def send(self, publish: Callable[[], Obstacle | None], take_back: Callable[[], bool]) -> None:
         """Publish an admitted message when the queue can take it, or set `obstacle`."""
         try:
-            self.obstacle = self._hand_over(publish) if self.is_paced else self._append(publish)
+            if not self.is_paced:
+                self.obstacle = self._append(publish)
+            elif self._limits.is_complete:
+                self.obstacle = self._hand_over(publish)
+            else:
+                self.obstacle = self._offer(publish, take_back)
         except ChannelClosedByBroker as refusal:
             if refusal.reply_code != spec.NOT_FOUND:
                 raise
@@ -147,11 +152,28 @@ class Target:
 
     def _hand_over(self, publish: Callable[[], Obstacle | None]) -> Obstacle | None:
         if not self._is_empty_by(time.monotonic() + PATIENCE_SECONDS):
-            return Obstacle.BUSY if self._limits.is_complete else Obstacle.BACKLOG
+            return Obstacle.BUSY
 
         # If the queue is empty before the TTL is over, the message has not expired.
         deadline = time.monotonic() + min(PATIENCE_SECONDS, self._limits.ttl_seconds)
         return publish() or (None if self._is_empty_by(deadline) else Obstacle.UNCERTAIN)
+
+    def _offer(self, publish: Callable[[], Obstacle | None], take_back: Callable[[], bool]) -> Obstacle | None:
+        """A policy may set any TTL, so a message that waits is taken back before it can expire, and sent again."""
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while self._is_empty_by(deadline):
+            sent = time.monotonic()
+            if obstacle := publish():
+                return obstacle
+
+            if not self._probe.counts(self._queue)[0]:
+                is_in_time = time.monotonic() - sent < min(PATIENCE_SECONDS, self._limits.ttl_seconds)
+                return None if is_in_time else Obstacle.UNCERTAIN
+            if self._is_empty_by(sent + SHORTEST_TTL_SECONDS / 2):
+                return None
+            if not take_back():
+                return None if self._is_empty_by(sent + SHORTEST_TTL_SECONDS) else Obstacle.UNCERTAIN
+        return Obstacle.BACKLOG
 
     def _append(self, publish: Callable[[], Obstacle | None]) -> Obstacle | None:
         if not self.is_watched and self._limits.length == math.inf:

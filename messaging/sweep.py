@@ -1,11 +1,12 @@
 """Goes once over what waits in a dead-letter queue, and looks, replays or deletes. It needs only AMQP 0-9-1.
 
-Nothing leaves the queue before it is safe: a replayed message is acknowledged after its own queue has confirmed it.
+A replayed message is acknowledged only after its own queue has confirmed it.
 Whatever is not acknowledged when the connection ends, in whichever way, stands in the queue again. So a kill in the
 middle can leave a few messages in both queues, never one in none.
 """
 
 import hashlib
+import logging
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -23,6 +24,9 @@ from messaging.properties import encoding_problem
 from messaging.queue_pages import WINDOW, Delivered, QueuePages
 from messaging.queue_probe import QueueProbe, answered, disconnect
 from messaging.replay_target import PACED, UNSEEN_POLICY, Limits, Obstacle, Target
+from messaging.terminal import printable
+
+log = logging.getLogger("messaging.sweep")
 
 DRY_RUN_LOOKS_AT = 10_000
 """Messages, at most: a dry run fetches them and gives them back."""
@@ -107,7 +111,10 @@ class Sweep:
         self._connection: Any = None
 
     def run(self) -> Outcome:
-        """Raises SelectionError, or UnavailableError if the broker stops answering; that says what was done by then."""
+        """Raises SelectionError, or UnavailableError if the broker stops answering; that says what was done by then.
+
+        A replay can stop early without raising. `Outcome.left` and a logged warning then say how many stayed, and why.
+        """
         try:
             self._connection = pika.BlockingConnection(self._parameters)
             self._sweep(QueuePages(self._connection, self._queue))
@@ -121,6 +128,10 @@ class Sweep:
         finally:
             self._probe.close()
             disconnect(self._connection)
+
+        if self._applies:
+            for why, count in self._outcome.left.items():
+                log.warning("%s: %d not replayed: %s", printable(self._queue), count, printable(why))
         return self._outcome
 
     def _sweep(self, pages: QueuePages) -> None:
@@ -214,7 +225,10 @@ class Sweep:
         target = self._target(letter.queue)
         target.admit(len(message.body) + sum(map(len, properties.encode())))
         if self._applies and not target.obstacle:
-            target.send(lambda: self._publish(pages.channel, letter.queue, message.body, properties))
+            target.send(
+                lambda: self._publish(pages.channel, letter.queue, message.body, properties),
+                lambda: self._probe.take_back(letter.queue, message.body, properties),
+            )
         if target.obstacle:
             return target.obstacle.value.format(letter.queue)
 
@@ -227,7 +241,7 @@ class Sweep:
     def _target(self, queue: str) -> Target:
         if queue not in self._targets:
             target = self._targets[queue] = Target(self._probe, queue, self._limits_of(queue), force=self._force)
-            if (target.is_paced or target.is_watched) and not (self._applies or target.obstacle):
+            if not target.obstacle and (target.is_watched or (target.is_paced and not self._applies)):
                 self._outcome.notes.append((PACED if target.is_paced else UNSEEN_POLICY).format(queue))
         return self._targets[queue]
 

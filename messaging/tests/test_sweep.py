@@ -113,6 +113,21 @@ def test_a_backlog_stops_a_replay_with_the_true_reason(
     assert ids(server, "orders.dead") == names
 
 
+def test_a_caller_that_ignores_the_outcome_is_warned(server: AmqpServer, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("WARNING", "messaging.sweep")
+    add(server, "gone", 2)
+    sweep(server, Act.REPLAY, dry_run=True)
+    sweep(server, Act.REPLAY)
+
+    assert caplog.messages.count("orders.dead: 2 not replayed: there is no queue gone any more") == 1
+
+
+def test_a_replay_without_a_consumer_warns_of_policies(server: AmqpServer) -> None:
+    add(server, "orders", 1)
+    [note] = sweep(server, Act.REPLAY).notes
+    assert "has no consumer" in note
+
+
 def test_the_stricter_of_argument_and_policy_counts() -> None:
     arguments = {"x-max-length": 10, "x-overflow": "reject-publish"}
     policy = {"max-length": 5, "overflow": "drop-head", "message-ttl": 0}

@@ -4,6 +4,7 @@ import json
 import re
 import struct
 import urllib.error
+from contextlib import closing
 from itertools import count, product
 
 import pika
@@ -11,6 +12,7 @@ import pytest
 from typer.testing import CliRunner
 
 from messaging.queue_pages import WINDOW
+from messaging.queue_probe import QueueProbe
 from messaging.sweep import Act, SelectionError, Sweep
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, HOLDING_QUEUES
 from rabbitmq_ec2.operations.dead_letters import commands
@@ -144,6 +146,35 @@ def test_nothing_expires_behind_a_stuck_consumer(tool, channel):
 
 
 @only("library stock")
+@pytest.mark.parametrize(
+    ("arguments", "ttl"),
+    [({}, 3000), ({"x-queue-type": "classic"}, 600_000), ({"x-single-active-consumer": True}, 3000)],
+)
+def test_a_stuck_consumer_and_an_unseen_ttl_cause_no_loss_or_duplicate(tool, channel, arguments, ttl):
+    names = letters(channel, 3)
+    channel.queue_delete("orders")
+    tool.brokers.api("PUT", f"policies/{tool.vhost}/ttl", {"pattern": "orders", "definition": {"message-ttl": ttl}})
+    channel.queue_declare("orders", durable=True, arguments=arguments)
+
+    with consuming(tool, "orders", prefetch=1, acknowledges=False) as received:
+        assert tool(Act.REPLAY, apply=True).left.total() == 2
+        await_ready(channel, "orders", 0)
+
+    assert ids(received + drained(channel, DEAD_LETTER)) == names
+
+
+@only("library stock")
+@pytest.mark.parametrize(("body", "fields"), [(b"live", {}), (b"", {"type": "live"}), (b"", {"headers": {"own": 1}})])
+def test_the_library_takes_back_no_other_message_than_its_own(tool, channel, body, fields):
+    channel.queue_declare("orders", durable=True)
+    channel.basic_publish("", "orders", body, pika.BasicProperties(**fields))
+
+    with closing(QueueProbe(tool.parameters())) as probe:
+        assert not probe.take_back("orders", b"", pika.BasicProperties(headers={}))
+        await_ready(channel, "orders", 1)
+
+
+@only("library stock")
 def test_the_library_stops_at_a_limit_that_only_a_policy_sets(tool, channel):
     names = letters(channel, 30)
     channel.queue_delete("orders")
@@ -242,6 +273,25 @@ def test_a_consumer_of_any_protocol_gets_the_same_bytes_again(ours):
             assert [letter.routing_keys for letter in tool(Act.LOOK).done] == [(f"to{queue}",)]
             tool(Act.REPLAY, apply=True)
             assert delivery(receiver) == first, f"from {producer} to {consumer}"
+
+
+@pytest.mark.parametrize(("producer", "part"), [("amqp091", "header"), ("amqp10", "annotation")])
+def test_a_replay_resets_a_delivery_count_that_the_publisher_set(ours, producer, part):
+    team = Team(ours, f"counted{next(NUMBERS)}")
+    tool = Tool("operator", ours, team.name)
+
+    with tool.channel() as channel, team.client(producer) as sender:
+        channel.queue_declare("orders", durable=True)
+        channel.queue_bind("orders", "amq.topic", "paid")
+        sender.produce("amq.topic", "paid", b"body", {part: {"x-delivery-count": "18", "x-own": "1"}})
+        await_ready(channel, "orders", 1)
+        channel.basic_reject(channel.basic_get("orders")[0].delivery_tag, requeue=False)
+        await_ready(channel, DEAD_LETTER, 1)
+
+        tool(Act.REPLAY, apply=True)
+        [(_, properties)] = drained(channel, "orders")
+
+    assert (properties.headers.get("x-delivery-count", 0), properties.headers["x-own"]) == (0, "1")
 
 
 def test_the_api_refuses_an_incomplete_request(ours):
