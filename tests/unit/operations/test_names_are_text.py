@@ -7,6 +7,7 @@ import re
 from collections import Counter
 from contextlib import redirect_stderr, redirect_stdout, suppress
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 import typer
@@ -51,7 +52,9 @@ def error(name):
 
 def purge_preview(name):
     outcome = dead_letters.Outcome(counts=Counter({(name, "rejected"): 1}))
-    dead_letters._act(dead_letters.Act.DELETE, SimpleNamespace(sweep=lambda _: outcome), yes=False, as_json=False)
+    request = dead_letters.Request("shop", "dead-letters", act=dead_letters.Act.DELETE)
+    with patch.multiple(dead_letters, find_environment=str, Deployment=str, _swept=lambda *_: outcome):
+        dead_letters._act("local", request, as_json=False)
 
 
 def migration(name, is_terminal):
