@@ -14,6 +14,7 @@ from rabbitmq_ec2.operations.migrate.progress import strangers
 from rabbitmq_ec2.operations.migrate.queue_checks import (
     changed_policies,
     client_behavior,
+    expiring_queues,
     fixed_delivery_limits,
     overridden_limits,
     refused_by_quorum_queues,
@@ -278,6 +279,7 @@ CHECKS: Sequence[Check] = (
     short_lived_queues,
     refused_by_quorum_queues,
     overridden_limits,
+    expiring_queues,
     fixed_delivery_limits,
     changed_policies,
     client_behavior,

@@ -66,6 +66,19 @@ def fixed_delivery_limits(case: Case) -> Iterator[Finding]:
             yield Finding("unknown", case.owners(place), text, delivery_limits.REMEDY)
 
 
+def expiring_queues(case: Case) -> Iterator[Finding]:
+    """Queues that only a shovel keeps alive on the source once their consumers have moved."""
+    vhosts = case.migration.vhosts()
+    for place, queue in case.source.queues.items():
+        if place[0] in vhosts and queue.is_movable and queue.expires:
+            text = f"queue {place[1]} in {place[0]} expires, with its messages and bindings, if nothing consumes it"
+            remedy = (
+                "Move its consumers only while `migrate run` is running. "
+                "If it gets no shovel, move its publishers in the same wave, and its consumers once it is empty."
+            )
+            yield Finding("note", case.owners(place), text, remedy)
+
+
 def changed_policies(case: Case) -> Iterator[Finding]:
     """Queues and exchanges whose effective policy is different on the target."""
     for change in case.difference.changes:
