@@ -55,7 +55,7 @@ class Obstacles:
             self._failures.update(self._shovels.failures())
 
     def to_starting(self, shovel: Shovel) -> Obstacle | None:
-        """Why this shovel could lose messages, and must not exist."""
+        """Why this shovel could lose or multiply messages, and must not exist."""
         emptied, filled = shovel.ends(*self._views)
         _, destination = shovel.ends("source", "target")
         if shovel.place not in filled.queues:
@@ -64,11 +64,12 @@ class Obstacles:
 
         queue = emptied.queues[shovel.place]
         if fixed_limit(queue) is None:
-            return None
+            return self._false_dead_letters(shovel)
 
         limits, _ = shovel.ends(*self._limits)
-        reason = fixed_limit_obstacle(self._migration, queue, limits.version)
-        return Obstacle(f"it gets no shovel, because {reason}. {REMEDY}", is_permanent=True) if reason else None
+        if reason := fixed_limit_obstacle(self._migration, queue, limits.version):
+            return Obstacle(f"it gets no shovel, because {reason}. {REMEDY}", is_permanent=True)
+        return self._false_dead_letters(shovel)
 
     def to_delivering(self, shovel: Shovel, *, is_new: bool = False) -> Obstacle | None:
         """Why a shovel that may exist does not deliver."""
@@ -100,6 +101,28 @@ class Obstacles:
             text = f"the {destination}'s queue is full ({limit}). Messages follow as its consumers make room."
             return Obstacle(text, is_back_pressure=True)
         return None
+
+    def _false_dead_letters(self, shovel: Shovel) -> Obstacle | None:
+        """A shovel repeats a refused message without a pause, and `reject-publish-dlx` dead-letters every attempt."""
+        emptied, filled = shovel.ends(*self._views)
+        queue, receiver = emptied.queues[shovel.place], filled.queues[shovel.place]
+        backlog = emptied.messages[shovel.place]
+
+        # Without its shovel, an expiring queue would be deleted with its backlog.
+        if not backlog or queue.expires or not receiver.dead_letters_refusals:
+            return None
+
+        limit = receiver.exceeded_limit(receiver.ready + backlog, receiver.ready_bytes + queue.total_bytes)
+        if not limit:
+            return None
+
+        origin, destination = shovel.ends("source", "target")
+        return Obstacle(
+            f"it gets no shovel until its backlog fits into the {destination}'s queue ({limit}), because "
+            "reject-publish-dlx would dead-letter a copy at every retry. "
+            f"Run a consumer on the {origin} until the rest fits, or raise the limit if a policy sets it.",
+            is_permanent=bool(receiver.exceeded_limit(backlog, queue.total_bytes)),
+        )
 
     @cached_property
     def _options(self) -> Mapping[Shovel, Options | None]:

@@ -9,7 +9,7 @@ from rabbitmq_ec2.operations.migrate.sides import PREFIX
 
 COLUMNS = (
     "vhost,name,type,exclusive,auto_delete,arguments,policy,operator_policy,effective_policy_definition,"
-    "messages,messages_ready,message_bytes_ready,message_stats.ack"
+    "messages,messages_ready,message_bytes,message_bytes_ready,message_stats.ack"
 )
 LINK_QUEUE = "federation: "
 
@@ -32,6 +32,7 @@ class Queue:
     """Both policies, merged."""
     ready: int = 0
     ready_bytes: int = 0
+    total_bytes: int = 0
     acknowledged: int = 0
 
     @classmethod
@@ -49,6 +50,7 @@ class Queue:
             definition=item.get("effective_policy_definition") or {},
             ready=item.get("messages_ready", 0),
             ready_bytes=item.get("message_bytes_ready", 0),
+            total_bytes=item.get("message_bytes", 0),
             acknowledged=(item.get("message_stats") or {}).get("ack", 0),
         )
 
@@ -79,6 +81,20 @@ class Queue:
         for key, used in (("max-length", self.ready), ("max-length-bytes", self.ready_bytes)):
             limits = self._values(key)
             if limits and used >= 0.8 * min(limits):
+                return f"{key} {min(limits)}"
+        return ""
+
+    @property
+    def dead_letters_refusals(self) -> bool:
+        """Whether it dead-letters each publish that it refuses. A quorum queue never does."""
+        is_asked = self._values("overflow")[:1] == ["reject-publish-dlx"]
+        return self.kind == "classic" and is_asked and bool(self._values("dead-letter-exchange"))
+
+    def exceeded_limit(self, messages: int, size: int) -> str:
+        """The length limit that so many messages, of `size` bytes in all, exceed. Empty if they fit."""
+        for key, needed in (("max-length", messages), ("max-length-bytes", size)):
+            limits = self._values(key)
+            if limits and needed > min(limits):
                 return f"{key} {min(limits)}"
         return ""
 

@@ -132,6 +132,41 @@ def test_an_expiring_queue_keeps_no_shovel_that_would_drop_its_messages():
     assert pair.shovels() == []
 
 
+def returned(ready, changes=None, kind="classic", **on_target):
+    """Five messages of ten bytes wait on the target, for a queue that dead-letters what exceeds ten messages."""
+    policy = {"max-length": 10, "overflow": "reject-publish-dlx", "dead-letter-exchange": ""} | (changes or {})
+    counts = {"messages_ready": ready, "message_bytes_ready": 10 * ready}
+    pair = FakePair()
+    pair.source.holds(queue("q", ready, type=kind, effective_policy_definition=policy, **counts))
+    pair.source.serves("q")
+    pair.target.holds(queue("q", 5, message_bytes=50, **on_target))
+    return pair
+
+
+@pytest.mark.parametrize("limits", [{}, {"max-length": 99, "max-length-bytes": 100}])
+def test_a_queue_that_dead_letters_refusals_has_a_shovel_only_while_the_backlog_fits(limits):
+    pair = returned(0)
+    for ready, shovels in [(6, []), (5, ["back q"]), (6, [])]:
+        pair.source.holds(*returned(ready, limits).source.lists["queues"])
+        assert ("until its backlog fits" in pair.follow()) == (not shovels)
+        assert pair.shovels() == shovels
+
+
+@pytest.mark.parametrize(
+    "about",
+    [
+        {"changes": {"overflow": "reject-publish"}},
+        {"changes": {"dead-letter-exchange": None}},
+        {"kind": "quorum"},
+        {"arguments": {"x-expires": 9}},
+    ],
+)
+def test_a_full_queue_gets_its_shovel_if_refusals_are_harmless_or_the_backlog_would_expire(about):
+    pair = returned(10, **about)
+    pair.follow()
+    assert pair.shovels() == ["back q"]
+
+
 def test_a_full_destination_is_named():
     pair = moved()
     pair.source.lists["consumers"] = [consumer("q", "migration / forward q") | {"arguments": {"x-priority": -1000}}]
