@@ -5,6 +5,7 @@ classic queue counts nothing, so a consumer also remembers the failures that it 
 """
 
 from collections import OrderedDict
+from typing import NamedTuple
 
 from messaging.message import Message
 
@@ -14,11 +15,16 @@ REMEMBERED_REDELIVERIES = 10_000
 """Messages. This bounds the memory for those that another consumer has finished."""
 
 
+class _Remembered(NamedTuple):
+    failures: int = 0
+    was_lowered: bool = False
+
+
 class FailedDeliveries:
     """The counts of one consumer, across its connections. Only the connection's thread may use it."""
 
     def __init__(self) -> None:
-        self._seen: OrderedDict[tuple[str, int], int] = OrderedDict()
+        self._seen: OrderedDict[tuple[str, int], _Remembered] = OrderedDict()
 
     def count(self, message: Message) -> int:
         """The failures before this delivery."""
@@ -26,17 +32,22 @@ class FailedDeliveries:
             return 0  # a producer or a shovel can set the header too
 
         reported = _counter(message, DELIVERY_COUNT)
-        remembered = self._seen.get(_key(message), 0)
+        remembered, was_lowered = self._seen.get(_key(message), _Remembered())
 
         # More failures than deliveries date from before a replay: another consumer dead-lettered the message.
-        if deliveries := _counter(message, ACQUIRED_COUNT) or reported:
+        # Believe that only once, because a classic queue repeats a publisher's header forever.
+        deliveries = _counter(message, ACQUIRED_COUNT) or reported
+        if deliveries and not was_lowered:
             remembered = min(remembered, deliveries)
         return max(reported, remembered)
 
     def add(self, message: Message) -> None:
         """Note that this delivery failed, or never finished."""
         key = _key(message)
-        self._seen[key] = message.delivery_count + 1
+        before = self._seen.get(key, _Remembered())
+        was_lowered = message.redelivered and (before.was_lowered or message.delivery_count < before.failures)
+
+        self._seen[key] = _Remembered(message.delivery_count + 1, was_lowered)
         self._seen.move_to_end(key)
 
         if len(self._seen) > REMEMBERED_REDELIVERIES:
