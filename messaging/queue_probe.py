@@ -1,6 +1,7 @@
 """What AMQP 0-9-1 reveals about a queue: its counts and its arguments, but not its policies."""
 
 import re
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -10,6 +11,9 @@ from pika.exceptions import AMQPError, ChannelClosedByBroker, ConnectionClosedBy
 
 ANSWER_SECONDS = 20.0
 """A queue that does not answer for so long has lost its majority, or is overloaded."""
+REQUEUE_SECONDS = 5.0
+"""For a requeued message to be counted again. It never is if a consumer takes it at once."""
+POLL_SECONDS = 0.005
 
 DIFFERENCE = re.compile(
     r"inequivalent arg '(?P<name>x-[\w-]+)' .* but current is (the value )?'(?P<value>.*?)'( of type '(?P<type>\w+)')?$"
@@ -87,6 +91,7 @@ class QueueProbe:
             self._channel.basic_ack(method.delivery_tag)
         else:
             self._channel.basic_nack(method.delivery_tag, requeue=True)
+            self._await_requeue(queue)
         return is_own
 
     def keep_alive(self) -> None:
@@ -98,6 +103,12 @@ class QueueProbe:
     def close(self) -> None:
         """Never raises."""
         disconnect(self._connection)
+
+    def _await_requeue(self, queue: str) -> None:
+        """A count can overtake the nack, and the empty queue would then look like a delivery."""
+        deadline = time.monotonic() + REQUEUE_SECONDS
+        while not self.counts(queue)[0] and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
 
     def _declare(self, queue: str, **options: Any) -> Any:
         self._connection = self._connection or pika.BlockingConnection(self._parameters)

@@ -10,13 +10,12 @@ from typing import Any
 from pika import spec
 from pika.exceptions import ChannelClosedByBroker
 
-from messaging.queue_probe import QueueProbe
+from messaging.queue_probe import POLL_SECONDS, QueueProbe
 
 PATIENCE_SECONDS = 5.0
 """For consumers to empty their queue."""
 SHORTEST_TTL_SECONDS = 1.0
 """Below this, a delivery cannot be told from an expiry."""
-POLL_SECONDS = 0.005
 
 PACED = "queue {} gets one message at a time; if its consumers fall behind, the rest stay dead letters"
 UNSEEN_POLICY = "queue {} has no consumer: until you start one, a TTL or a length limit in a policy can drop messages"

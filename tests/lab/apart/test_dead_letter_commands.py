@@ -175,6 +175,18 @@ def test_the_library_takes_back_no_other_message_than_its_own(tool, channel, bod
 
 
 @only("library stock")
+def test_a_message_that_the_library_requeues_does_not_look_delivered(tool, channel):
+    channel.queue_declare("orders", durable=True, arguments={"x-delivery-limit": -1})
+    channel.basic_publish("", "orders", b"changed by the broker")
+    await_ready(channel, "orders", 1)
+
+    with closing(QueueProbe(tool.parameters())) as probe:
+        for _ in range(15):
+            assert not probe.take_back("orders", b"", pika.BasicProperties())
+            assert probe.counts("orders")[0] == 1
+
+
+@only("library stock")
 def test_the_library_stops_at_a_limit_that_only_a_policy_sets(tool, channel):
     names = letters(channel, 30)
     channel.queue_delete("orders")
