@@ -17,7 +17,7 @@ REMEMBERED_REDELIVERIES = 10_000
 
 class _Remembered(NamedTuple):
     failures: int = 0
-    was_lowered: bool = False
+    distrusts_header: bool = False
 
 
 class FailedDeliveries:
@@ -32,12 +32,12 @@ class FailedDeliveries:
             return 0  # a producer or a shovel can set the header too
 
         reported = _counter(message, DELIVERY_COUNT)
-        remembered, was_lowered = self._seen.get(_key(message), _Remembered())
+        remembered, distrusts_header = self._seen.get(_key(message), _Remembered())
 
         # More failures than deliveries date from before a replay: another consumer dead-lettered the message.
         # Believe that only once, because a classic queue repeats a publisher's header forever.
-        deliveries = _counter(message, ACQUIRED_COUNT) or reported
-        if deliveries and not was_lowered:
+        deliveries = _deliveries(message)
+        if deliveries and not distrusts_header:
             remembered = min(remembered, deliveries)
         return max(reported, remembered)
 
@@ -45,9 +45,12 @@ class FailedDeliveries:
         """Note that this delivery failed, or never finished."""
         key = _key(message)
         before = self._seen.get(key, _Remembered())
-        was_lowered = message.redelivered and (before.was_lowered or message.delivery_count < before.failures)
+        if message.redelivered:
+            distrusts_header = before.distrusts_header or message.delivery_count < before.failures
+        else:
+            distrusts_header = _deliveries(message) > 0  # only a publisher counts before the first delivery
 
-        self._seen[key] = _Remembered(message.delivery_count + 1, was_lowered)
+        self._seen[key] = _Remembered(message.delivery_count + 1, distrusts_header)
         self._seen.move_to_end(key)
 
         if len(self._seen) > REMEMBERED_REDELIVERIES:
@@ -57,6 +60,10 @@ class FailedDeliveries:
         """Call it when the message is acknowledged, so that a replay starts at zero."""
         if message.redelivered:
             self._seen.pop(_key(message), None)
+
+
+def _deliveries(message: Message) -> int:
+    return _counter(message, ACQUIRED_COUNT) or _counter(message, DELIVERY_COUNT)
 
 
 def _counter(message: Message, header: str) -> int:

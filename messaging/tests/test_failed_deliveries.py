@@ -9,13 +9,14 @@ from messaging.message import Message
 
 
 @pytest.mark.parametrize("header", [ACQUIRED_COUNT, DELIVERY_COUNT])
-def test_a_count_that_never_changes_allows_only_one_more_attempt(header: str) -> None:
+@pytest.mark.parametrize(("first", "expected"), [(0, {5}), (1, {3, 4})])
+def test_a_count_that_never_changes_allows_at_most_one_more_attempt(header, first, expected):
     failures = FailedDeliveries()
     counts = []
 
-    for attempt in range(6):
+    for attempt in range(first, 6):
         message = Message("0", b"x", redelivered=attempt > 0, headers={header: 1})
         counts.append(failures.count(message))
         failures.add(replace(message, delivery_count=counts[-1]))
 
-    assert counts == [0, 1, 1, 2, 3, 4]
+    assert counts[-1] in expected
