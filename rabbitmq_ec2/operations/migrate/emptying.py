@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from rabbitmq_ec2.operations.migrate.directions import Intent, delay_queues, queues_of
 from rabbitmq_ec2.operations.migrate.following import Follower
 from rabbitmq_ec2.operations.migrate.ledger import Ledger
-from rabbitmq_ec2.operations.migrate.leftovers import SHOVELS, full_queues, last_delay_over
+from rabbitmq_ec2.operations.migrate.leftovers import SHOVELS, full_queues, last_delay_over, recount
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
 from rabbitmq_ec2.operations.migrate.obstacles import described
 from rabbitmq_ec2.operations.migrate.queue_state import LINK_QUEUE
@@ -71,6 +71,11 @@ class Emptying:
         state = self._state(look(self._sides.source))
         if not state.is_over:
             return state
+
+        # The statistics miss a new backlog, and removing its shovel would also restore its delivery limit.
+        counts = recount(self._sides.source, [shovel.place for shovel in state.running])
+        if waiting := {place: count for place, count in counts.items() if count}:
+            return replace(state, waiting=waiting)
 
         self.remove()
         source = look(self._sides.source)

@@ -40,7 +40,7 @@ def full_queues(
     doubtful = [place for place in chosen if place not in found]
     errors: dict[Place, str] = {}
 
-    for place, count in _recount(side, [place for place in doubtful if not _allows_peek(view, place)]).items():
+    for place, count in recount(side, [place for place in doubtful if not _allows_peek(view, place)]).items():
         if count is None:
             errors[place] = "it reports no length"
         elif count:
@@ -71,7 +71,7 @@ def _allows_peek(view: View, place: Place) -> bool:
     return not (is_consumed or refuses) and fixed_limit(queue) is None
 
 
-def _recount(side: Side, places: Collection[Place]) -> dict[Place, int | None]:
+def recount(side: Side, places: Collection[Place]) -> dict[Place, int | None]:
     """The lengths as the queues report them, bypassing the statistics. None for a queue that is unavailable."""
     if not places:
         return {}

@@ -92,3 +92,16 @@ def test_an_abort_names_what_cannot_return():
     pair.target.holds(queue("q"), queue("new", 3), queue("native", 4))
     pair.target.serves("native")
     assert abort(pair) == ["3 messages stay on the target in new (/): the source has no such queue. Declare it there."]
+
+
+def test_a_shovel_stays_for_a_backlog_that_the_statistics_do_not_show_yet(monkeypatch):
+    pair = FakePair()
+    pair.source.holds(queue("q"))
+    pair.target.serves("q")
+    emptying = Emptying(pair.migration, pair.sides)
+    assert emptying.look_after().is_over
+
+    monkeypatch.setattr("time.sleep", lambda _: pair.source.holds(queue("q", 20)))
+
+    assert not emptying.end().is_over
+    assert pair.shovels() == ["forward q"]
