@@ -26,6 +26,7 @@ from messaging import (
     Message,
     Outbox,
     PikaPublisher,
+    Receipt,
     Relay,
     RelayPolicy,
     Table,
@@ -33,7 +34,7 @@ from messaging import (
     Worker,
 )
 from messaging.inbox import Outcome
-from messaging.publishing import Fate, Outgoing, Receipt
+from messaging.publishing import Fate, Outgoing
 
 ORDERS, PAYMENTS, LATER = "orders", "payments", "later"
 DEAD = "fleet.dead"
