@@ -233,8 +233,12 @@ def test_younger_deliveries_can_be_acknowledged_or_time_out_without_closing_the_
 
     channel.basic_ack(tags[2])
 
-    receive_until(channel, lambda: depth(channel, name) == 2)
-    assert (drain(channel, name), len(cancellations)) == ([0, 0], 1)
+    # RabbitMQ sets no further timer if it applies a timeout within its millisecond. A later command makes up for that.
+    channel.connection.sleep(5)
+    send(channel, name)
+
+    receive_until(channel, lambda: depth(channel, name) == 3)
+    assert (drain(channel, name), len(cancellations)) == ([0, 0, 0], 1)
     assert channel.queue_declare(name, passive=True).method.consumer_count == 0
 
 
