@@ -1,6 +1,7 @@
 """`make test-upgrade`: a released cluster with data moves to the working tree, through the plain CDK CLI."""
 
 import os
+import re
 import sys
 import time
 from datetime import UTC, datetime, timedelta
@@ -101,6 +102,21 @@ def assert_probe_was_quiet(lab):
     assert [line.message for _, line in lines if "the probe is failing" in line.message] == []
 
 
+def use_company_dns(lab):
+    """From now on, the file system's name resolves to the first zone's mount target."""
+    ec2 = lab.deployment.aws.ec2
+    servers = {"Key": "domain-name-servers", "Values": ["10.77.250.53"]}
+    options = ec2.create_dhcp_options(DhcpConfigurations=[servers])["DhcpOptions"]["DhcpOptionsId"]
+    for vpc in ec2.describe_vpcs()["Vpcs"]:
+        ec2.associate_dhcp_options(VpcId=vpc["VpcId"], DhcpOptionsId=options)
+
+
+def latest_mounts(lab):
+    """The zone of the mount target, by the zone of the node."""
+    text = "".join(file.read_text(errors="replace") for file in lab.paths.logs.glob("*") if file.is_file())
+    return dict(re.findall(r" in (\S+) reaches EFS through (\S+)", text))
+
+
 def identities(lab):
     """What users and their stacks refer to: logical ids, stateful resources, exports and SSM parameters."""
     cloudformation = lab.deployment.aws.cloudformation
@@ -130,6 +146,7 @@ def test_a_release_rolls_to_the_working_tree_under_traffic_also_after_a_rollback
         stored_at, before, administrator = time.monotonic(), identities(lab), lab.credentials()
         assert lab.deployment.parameter("file-system-id") in {value for kind, _, value in before if kind != "parameter"}
 
+        use_company_dns(lab)
         old_templates, third = templates(lab), lab.environment.nodes[2].name
         with under_traffic(lab, "rolled-back"), checkouts.refusing(third):
             output = checkouts.deploy(checkouts.new, succeeds=False)
@@ -145,6 +162,7 @@ def test_a_release_rolls_to_the_working_tree_under_traffic_also_after_a_rollback
         assert not old_instances & {node.instance_id for node in wait_until_ready(lab, lambda _: True)}
         assert len(publisher.account.confirmed) > 500
         assert lab.credentials() == administrator
+        assert latest_mounts(lab) == {zone: zone for zone in lab.environment.availability_zones}
         checkouts.run(checkouts.new, sys.executable, "-m", "rabbitmq_ec2", "backup", "create", "--env", NAME)
         assert_stored(lab)
         assert_delayed(lab, stored_at)
