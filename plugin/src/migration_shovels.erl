@@ -8,7 +8,7 @@
 %% also cancels the confirms of those before it, which would be duplicated on every reconnection.
 -module(migration_shovels).
 -behaviour(gen_server).
--export([start_link/0, states/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
+-export([start_link/0, states/0, drain/1, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 %% Milliseconds between two sweeps, and for a queue to answer. A shovel pauses after two sweeps without a consumer.
 -define(EVERY, 1000).
@@ -30,6 +30,10 @@ states() ->
     States = [{Shovel, State} || {ok, OfNode} <- Answers,
                                  {{_, <<"migration ", _/binary>>} = Shovel, _, {_, _} = State, _, _} <- OfNode],
     maps:merge(maps:from_list(States), #{Shovel => State || {Shovel, {running, _} = State} <- States}).
+
+%% Prepares a shovel for its stop.
+-spec drain(shovel()) -> ok.
+drain(Shovel) -> attempt(fun() -> migration_shovel_drain:drain(maps:get(Shovel, supervisors())) end, ok).
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
@@ -76,7 +80,7 @@ sweep(Shovels, #state{idle = WasIdle, slowed = WasSlowed}) ->
     Started = maps:keys(maps:with(Shovels, supervisors())),
 
     ToPause = [Shovel || Shovel <- Idle, lists:member(Shovel, WasIdle), lists:member(Shovel, Started)],
-    lists:foreach(fun(Shovel) -> shovel_plugin(stop_child, [Shovel]) end, ToPause),
+    lists:foreach(fun pause/1, ToPause),
     lists:foreach(fun restart/1, (Shovels -- Idle) -- Started),
 
     Active = Started -- ToPause,
@@ -103,7 +107,13 @@ has_failed(_) -> false.
 
 reconnects(Shovel) -> maps:get(<<"reconnect-delay">>, definition(Shovel), 0) > 0.
 
-restart(Shovel) -> restart(Shovel, #{}).
+pause(Shovel) ->
+    drain(Shovel),
+    shovel_plugin(stop_child, [Shovel]).
+
+restart(Shovel) ->
+    drain(Shovel),
+    restart(Shovel, #{}).
 
 restart(Shovel, Overrides) ->
     case definition(Shovel) of

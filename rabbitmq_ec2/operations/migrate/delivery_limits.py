@@ -50,9 +50,9 @@ def fixed_limit(queue: Queue) -> int | None:
 def fixed_limit_obstacle(migration: Migration, queue: Queue, version: Version) -> str:
     """Why even a shovel that never reconnects could cost this queue messages. Empty if it may have one."""
     limit = fixed_limit(queue)
-    if limit is None or queue.name in migration.shovel_despite_limit:
-        return ""
-    if version >= (4, 3) and limit > 0:
+    if limit == 0:
+        return "its argument x-delivery-limit 0 would drop what a stopping shovel holds, which the sheet cannot allow"
+    if limit is None or queue.name in migration.shovel_despite_limit or version >= (4, 3):
         return ""
 
     return f"its argument x-delivery-limit {limit} would drop or dead-letter messages that the other cluster refuses"

@@ -8,10 +8,12 @@ and consumes with the lowest priority: should one appear, it gets the messages, 
 """
 
 import re
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
 from rabbitmq_ec2.cluster.broker import quoted
+from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.federation import demand_plugin
 from rabbitmq_ec2.operations.migrate.inlets import Inlets
@@ -109,6 +111,11 @@ class Shovels:
 
     def stop(self, shovel: Shovel) -> None:
         """End it. What it had not confirmed is in its queue again."""
+        # The target's plugin lets it acknowledge what it has published. Without that, those messages arrive twice.
+        with suppress(Unreachable):
+            identity = {"vhost": shovel.vhost, "name": PREFIX + shovel.name}
+            self._target.broker.change("POST", "migration-shovels", identity)
+
         remove(self._target.broker, _path(shovel))
         self._source.dismiss(_user(shovel))
         self._inlets.close(shovel.place, shovel.direction)

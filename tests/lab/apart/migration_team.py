@@ -4,8 +4,10 @@ import json
 import os
 import subprocess
 import sys
+import threading
 import time
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from uuid import uuid4
 
 import pika
@@ -101,6 +103,25 @@ class Team(ExitStack):
         with side.channel(vhost=self.vhost) as channel:
             for number in numbers:
                 channel.basic_publish(queue, "order.new", str(number).ljust(size).encode())
+
+    @contextmanager
+    def publishing(self, side, queue):
+        """Publish without a break. Yields the growing list of the numbers."""
+        published = []
+        done = threading.Event()
+
+        def numbers():
+            while not done.wait(0.001):
+                published.append(len(published))
+                yield published[-1]
+
+        with ThreadPoolExecutor() as pool:
+            publisher = pool.submit(self.publish, side, queue, numbers())
+            try:
+                yield published
+            finally:
+                done.set()
+            publisher.result()
 
     def consume(self, side, queue, **options):
         parameters = pika.ConnectionParameters(

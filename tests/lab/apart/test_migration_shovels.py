@@ -134,6 +134,29 @@ def test_consumers_return_while_no_command_runs_and_abort_brings_back_the_rest(t
     assert team.temporary_objects() == []
 
 
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_a_busy_shovel_that_pauses_or_is_removed_repeats_no_message(team, kind):
+    team.declare("busy", queue_type=kind)
+    team.write_sheet(["busy"])
+    worker = team.consume(team.target, "busy")
+    team.await_statistics()
+    team.migrate("run")
+
+    def await_shovels(count):
+        until(lambda: team.state(team.source, "busy").consumer_count == count)
+
+    await_shovels(1)
+    with team.publishing(team.source, "busy") as published:
+        worker.stop()
+        await_shovels(0)
+        worker = team.consume(team.target, "busy")
+        await_shovels(1)
+        team.migrate("shovel", "off", "--now")
+
+    team.migrate("shovel", "on")
+    assert worker.receive(published) == published
+
+
 @pytest.mark.drill
 def test_a_fixed_delivery_limit_costs_no_message(team):
     limit_size(team.target, 1000)

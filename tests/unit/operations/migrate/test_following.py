@@ -225,6 +225,12 @@ def test_a_limit_in_an_argument_gets_no_shovel(version, limit):
     assert pair.shovels() == []
 
 
+def test_the_sheet_cannot_allow_a_shovel_under_a_limit_of_zero():
+    pair = moved("4.3.5", {"shovel_despite_limit": ("q",)}, type="quorum", arguments={"x-delivery-limit": 0})
+    assert "the sheet cannot allow" in pair.follow()
+    assert pair.shovels() == []
+
+
 @pytest.mark.parametrize(("version", "sheet"), [("4.3.5", {}), ("4.0.5", {"shovel_despite_limit": ("q",)})])
 def test_a_shovel_under_a_fixed_limit_never_reconnects(version, sheet):
     pair = moved(version, sheet, type="quorum", arguments={"x-delivery-limit": 5})
