@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.directions import Intent, delay_queues, queues_of
 from rabbitmq_ec2.operations.migrate.following import Follower
 from rabbitmq_ec2.operations.migrate.ledger import Ledger
@@ -76,6 +77,11 @@ class Emptying:
         counts = recount(self._sides.source, [shovel.place for shovel in state.running])
         if waiting := {place: count for place, count in counts.items() if count}:
             return replace(state, waiting=waiting)
+
+        for (vhost, name), count in counts.items():
+            if count is None:
+                problem = f"queue {name} ({vhost}) reports no length, so the shovels stay"
+                raise OperationError(problem, "Repair it on the source, and run this again.", ExitCode.NOT_READY)
 
         self.remove()
         source = look(self._sides.source)

@@ -9,10 +9,10 @@ from collections.abc import Callable, Collection, Mapping
 from rabbitmq_ec2.operations.migrate.directions import Intent, delay_queues
 from rabbitmq_ec2.operations.migrate.federation import Federation
 from rabbitmq_ec2.operations.migrate.following import Follower
-from rabbitmq_ec2.operations.migrate.leftovers import full_queues
+from rabbitmq_ec2.operations.migrate.leftovers import full_queues, recount
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
 from rabbitmq_ec2.operations.migrate.obstacles import described
-from rabbitmq_ec2.operations.migrate.shovels import Shovels
+from rabbitmq_ec2.operations.migrate.shovels import Shovel, Shovels
 from rabbitmq_ec2.operations.migrate.sides import Sides
 from rabbitmq_ec2.operations.migrate.view import Place, View, look
 
@@ -52,7 +52,7 @@ def return_all(migration: Migration, sides: Sides, federation: Federation, say: 
 
         if delayed or holding - reasons.keys():
             uncounted = ()
-        else:
+        elif not (uncounted := _still_filled(sides, outcome.shovels) - reasons.keys()):
             # Only a queue without a shovel can show that it is empty.
             follower.remove_all()
             unchecked: list[str] = []
@@ -69,6 +69,12 @@ def return_all(migration: Migration, sides: Sides, federation: Federation, say: 
                 say(line)
         said = lines
         time.sleep(POLL_SECONDS)
+
+
+def _still_filled(sides: Sides, shovels: Collection[Shovel]) -> set[Place]:
+    """The statistics miss a new backlog, and removing its shovel would also restore its delivery limit."""
+    counts = recount(sides.target, [shovel.place for shovel in shovels])
+    return {place for place, count in counts.items() if count}
 
 
 def _migrated_queues(migration: Migration, source: View, target: View) -> set[Place]:

@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.migrate.emptying import Emptying
 from rabbitmq_ec2.operations.migrate.federation import Federation
 from rabbitmq_ec2.operations.migrate.leftovers import full_queues
@@ -105,3 +106,29 @@ def test_a_shovel_stays_for_a_backlog_that_the_statistics_do_not_show_yet(monkey
 
     assert not emptying.end().is_over
     assert pair.shovels() == ["forward q"]
+
+
+def test_shovels_stay_while_their_queue_is_unavailable():
+    pair = FakePair()
+    pair.target.serves("q")
+    emptying = Emptying(pair.migration, pair.sides)
+    emptying.look_after()
+    pair.source.holds(queue("q", state="minority"))
+
+    with pytest.raises(OperationError, match="reports no length"):
+        emptying.end()
+    assert pair.shovels() == ["forward q"]
+
+
+def test_an_abort_keeps_its_shovel_for_a_backlog_that_the_statistics_do_not_show_yet(monkeypatch):
+    pair = FakePair()
+    pair.follow(unconsumed={("/", "q"): "back"})
+    shovels = []
+
+    def pass_time(_):
+        pair.target.holds(queue("q", 0 if shovels else 20))
+        shovels.append(pair.shovels())
+
+    monkeypatch.setattr(time, "sleep", pass_time)
+    assert abort(pair) == []
+    assert shovels[:2] == [["back q"], ["back q"]]
