@@ -76,7 +76,7 @@ def expiring_queues(case: Case) -> Iterator[Finding]:
                 "Move its consumers only while `migrate run` is running. "
                 "If it gets no shovel, move its publishers in the same wave, and its consumers once it is empty."
             )
-            yield Finding("note", case.owners(place), text, remedy)
+            yield Finding("unknown", case.owners(place), text, remedy)
 
 
 def changed_policies(case: Case) -> Iterator[Finding]:

@@ -15,6 +15,7 @@ from typing import Literal
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.migrate.directions import Intent, queues_of
+from rabbitmq_ec2.operations.migrate.expiry import expired_queues
 from rabbitmq_ec2.operations.migrate.federation import Federation
 from rabbitmq_ec2.operations.migrate.following import Follower, Outcome
 from rabbitmq_ec2.operations.migrate.leftovers import dead_letters
@@ -141,7 +142,7 @@ class Move:
         migration: Migration,
         absent: Collection[str] = (),
     ) -> None:
-        self._settle_seconds = migration.settle_seconds
+        self._migration = migration
         self._sides, self._wave, self._towards = sides, battery, towards
         self._federation, self._absent = federation, absent
         self._follower = Follower(migration, sides)
@@ -169,7 +170,7 @@ class Move:
                 good_since = None
             elif good_since is None:
                 good_since = time.monotonic()
-            elif time.monotonic() - good_since >= self._settle_seconds:
+            elif time.monotonic() - good_since >= self._migration.settle_seconds:
                 return max(0, moment.dead_letters - (at_first or 0))
             time.sleep(POLL_SECONDS)
 
@@ -195,7 +196,7 @@ class Move:
                 shovels=outcome.shovels,
                 dead_letters=sum(dead_letters(target).values()),
                 grows=grows,
-                obstacles=described(outcome.obstacles),
+                obstacles=[*described(outcome.obstacles), *expired_queues(self._migration, source, target)],
                 unfinished=[queue for _, queue in unfinished],
             )
         except (Unreachable, OperationError) as error:  # the latter when a node comes back without its plugins

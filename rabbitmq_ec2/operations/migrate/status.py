@@ -4,6 +4,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from rabbitmq_ec2.operations.migrate.directions import Intent
+from rabbitmq_ec2.operations.migrate.expiry import expired_queues
 from rabbitmq_ec2.operations.migrate.federation import Federation
 from rabbitmq_ec2.operations.migrate.following import wanted_shovels
 from rabbitmq_ec2.operations.migrate.leftovers import lifted_limits
@@ -71,7 +72,7 @@ def status(
     return Status(
         batteries=[where(wave) for wave in plan],
         links=[f"down: {link}" for link in federation.troubles()] or (["all run"] if federation.left() else []),
-        warnings=federation.warnings(),
+        warnings=[*federation.warnings(), *expired_queues(migration, source, target)],
         shovels=[shovel.name for shovel in Shovels(sides).there()],
         waiting=[*_waiting(sides.source), *_waiting(sides.target)],
         obstacles=_obstacles(migration, sides, source, target),

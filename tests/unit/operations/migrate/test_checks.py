@@ -286,11 +286,11 @@ def test_settings_that_the_target_overrides(arguments: dict[str, Any], found: st
     assert [str(found) in str(finding) for finding in world.findings()] == ([True] if found else [])
 
 
-def test_an_expiring_queue_gets_a_note() -> None:
+def test_an_expiring_queue_needs_a_decision() -> None:
     world = World()
     world.source.lists["queues"][0]["arguments"] = {"x-expires": 60_000}
     [finding] = world.findings()
-    assert finding.severity == "note"
+    assert finding.severity == "unknown"
     assert "queue billing in / expires" in str(finding)
 
 
