@@ -57,6 +57,11 @@ class Stack:
         return self.status in ("REVIEW_IN_PROGRESS", NEVER_CREATED)
 
     @property
+    def is_created(self) -> bool:
+        """Whether a deployment would update it, rather than create it or wait for its rollback and recreate it."""
+        return not self.is_empty and self.status != _UNDOING
+
+    @property
     def is_blocked(self) -> bool:
         """Whether a person must see to it. `REVIEW_IN_PROGRESS` holds nothing yet: the CDK goes on from it."""
         is_busy = self.status.endswith("_IN_PROGRESS") and self.status not in (_UNDOING, "REVIEW_IN_PROGRESS")

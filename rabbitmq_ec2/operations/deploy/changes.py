@@ -38,7 +38,7 @@ def refuse_impossible(environment: Environment, aws: Aws, assembly: Path) -> Non
     deployed = {
         name: _document(aws.cloudformation.get_template(StackName=name)["TemplateBody"])
         for name, stack in read_stacks(environment, aws).items()
-        if not stack.is_empty
+        if stack.is_created
     }
     wanted = dict(_synthesised(assembly))
     storage = environment.stack_name("storage")
@@ -50,7 +50,7 @@ def refuse_impossible(environment: Environment, aws: Aws, assembly: Path) -> Non
             raise OperationError(error.what, error.remedy, ExitCode.REFUSED)
     problems = obstacles(deployed, wanted, environment.region)
     if not deployed:
-        others = sorted(s.name for s in all_stacks(aws) if not s.is_empty and environment.signature in s.description)
+        others = sorted(s.name for s in all_stacks(aws) if s.is_created and environment.signature in s.description)
         problems += [f"{name}: deployed from this file under a different cluster_name" for name in others]
     if problems:
         raise OperationError(

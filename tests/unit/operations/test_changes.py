@@ -74,9 +74,10 @@ def test_another_network_is_refused_with_its_users(assembly: Path) -> None:
     assert "mq-cluster uses it" in str(caught.value)
 
 
-def test_stacks_that_never_came_into_being_are_in_nobodys_way(assembly: Path) -> None:
+@pytest.mark.parametrize("status", ["ROLLBACK_IN_PROGRESS", "ROLLBACK_COMPLETE"])
+def test_stacks_that_never_came_into_being_are_in_nobodys_way(assembly: Path, status: str) -> None:
     deployed = {"mq-network": network("10.9.0.0/16"), "mq-cluster": CLUSTER}
-    refuse_impossible(ENVIRONMENT, aws(deployed, status="ROLLBACK_COMPLETE"), assembly)
+    refuse_impossible(ENVIRONMENT, aws(deployed, status, "RabbitMQ: network (environment test)"), assembly)
 
 
 def test_throughput_beyond_the_template_is_thought_of(assembly: Path, monkeypatch: pytest.MonkeyPatch) -> None:
