@@ -309,6 +309,8 @@ class Emulator:
 
     def efs_zone(self, instance_id: str, zone: str, how: Mapping[str, str]) -> str | None:
         """The zone whose mount target `mount.efs` connects to on an instance in `zone`. See `efs.mount_zone`."""
+        if how.get("zone") and not how.get("address"):
+            return how["zone"]  # a zone's own name has the same answer from every resolver
         with self._lock:
             vpc = self._ec2.get_vpc(self._ec2.get_instance(instance_id).vpc_id)
             return efs.mount_zone(vpc, zone, how["file_system"], how.get("address", ""))

@@ -21,6 +21,10 @@ MOUNT_LIMIT_SECONDS = 150.0
 """Above TimeoutSec in systemd/mnt-rabbitmq.mount, twice: systemd itself ends what does not end."""
 
 MOUNT_ATTEMPTS = 5
+ATTEMPT_BY_NAME = 4
+"""This one asks DNS for the zone's mount target, which may have been recreated with another address. It is not the
+last, whose error is reported, because a company's DNS servers need not know that name."""
+
 UNMOUNT_LIMIT_SECONDS = 30.0
 UNMOUNT_ATTEMPTS = 5
 
@@ -49,11 +53,18 @@ class Mount:
     """What the host needs for it: program and package."""
 
     def __init__(
-        self, paths: Paths, file_system: str, access_point: str, clock: Clock, run: Runner, target_ip: str = ""
+        self,
+        paths: Paths,
+        file_system: str,
+        access_point: str,
+        clock: Clock,
+        run: Runner,
+        target_ip: str = "",
+        zone: str = "",
     ) -> None:
         self._paths, self._file_system, self._access_point = paths, file_system, access_point
         self._clock, self._run, self._services = clock, run, Services(run)
-        self._target_ip = target_ip
+        self._target_ip, self._zone = target_ip, zone
 
     def __str__(self) -> str:
         return f"{self._file_system}, {self._access_point}, mounted at {self._paths.mount}"
@@ -84,11 +95,13 @@ class Mount:
         """See `Health.volume`. Empty for storage that cannot fill up."""
         return {}
 
-    def describe(self) -> bool:
+    def describe(self, *, by_name: bool = False) -> bool:
         """Write which file system the mount unit mounts. Returns whether systemd has to read it again."""
         # Through a company's DNS servers, the file system's name resolves to the mount target in the resolver's zone.
         # With an address, efs-utils asks neither DNS nor the EFS API, and still verifies the certificate by that name.
         target = f"mounttargetip={self._target_ip}," if self._target_ip else ""
+        if by_name:
+            target = f"az={self._zone},"
         what = FILE_SYSTEM.format(file_system=self._file_system, access_point=self._access_point, target=target)
         return write(self._paths.mount_dropin, what)
 
@@ -96,9 +109,9 @@ class Mount:
         """Have systemd mount it unless it is mounted. Raises NotYet after MOUNT_ATTEMPTS."""
         if self.is_there:
             return
-        if self.describe():
-            self._services.reload()
         for attempt in range(1, MOUNT_ATTEMPTS + 1):
+            if self.describe(by_name=attempt == ATTEMPT_BY_NAME):
+                self._services.reload()
             result = self._run(["systemctl", "start", MOUNT], limit=MOUNT_LIMIT_SECONDS)
             if result.ok and self.is_there:
                 return

@@ -15,7 +15,7 @@ from rabbitmq_ec2.node.storage import volume
 def mount_of(paths: Paths, instance: Instance, clock: Clock, run: Runner, aws: Aws, fence: Fence) -> Mount:
     if instance.volume:
         return volume.Volume(paths, instance, clock, run, aws, fence)
-    return Mount(paths, instance.file_system_id, instance.access_point_id, clock, run, instance.mount_target_ip)
+    return _efs_mount(paths, instance, clock, run)
 
 
 def describe_mount(paths: Paths, instance: Instance) -> None:
@@ -23,6 +23,9 @@ def describe_mount(paths: Paths, instance: Instance) -> None:
     if instance.volume:
         volume.describe(paths, instance.volume)
     else:
-        Mount(
-            paths, instance.file_system_id, instance.access_point_id, Clock(), run, instance.mount_target_ip
-        ).describe()
+        _efs_mount(paths, instance, Clock(), run).describe()
+
+
+def _efs_mount(paths: Paths, instance: Instance, clock: Clock, run: Runner) -> Mount:
+    address, zone = instance.mount_target_ip, instance.availability_zone
+    return Mount(paths, instance.file_system_id, instance.access_point_id, clock, run, address, zone)

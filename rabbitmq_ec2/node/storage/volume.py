@@ -66,7 +66,7 @@ class Volume(Mount):
     def is_held(self) -> bool:
         return self.is_there or self.device.exists()
 
-    def describe(self) -> bool:
+    def describe(self, *, by_name: bool = False) -> bool:
         return describe(self._paths, self.id)
 
     def read(self) -> VolumeTypeDef:

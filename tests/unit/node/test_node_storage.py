@@ -91,6 +91,26 @@ def test_a_mount_is_tried_five_times_and_then_the_boot_begins_again(world: World
     assert world.clock.passed == 20
 
 
+def test_a_mount_target_with_a_new_address_is_found_by_its_zones_name(world: World) -> None:
+    dropin = world.paths.mount_dropin
+    world.systemd.on_start[MOUNT] = lambda: set_mounted(world.paths, "10.0.0.9" not in dropin.read_text())
+
+    world.host().mount.mount()
+
+    assert "Options=tls,iam,accesspoint=fsap-1,az=eu-west-1a,noresvport,_netdev\n" in dropin.read_text()
+    assert world.programs.calls[-2:] == [["systemctl", "daemon-reload"], ["systemctl", "start", MOUNT]]
+
+
+def test_a_name_that_does_not_resolve_does_not_hide_why_the_address_failed(world: World) -> None:
+    def fail() -> None:
+        by_address = "10.0.0.9" in world.paths.mount_dropin.read_text()
+        world.systemd.printed[MOUNT] = "access denied" if by_address else "Failed to resolve"
+
+    world.systemd.on_start[MOUNT] = fail
+    with pytest.raises(NotYet, match="access denied"):
+        world.host().mount.mount()
+
+
 def test_a_mount_that_says_yes_without_a_mount_is_not_believed(world: World) -> None:
     with pytest.raises(NotYet):
         world.host().mount.mount()
