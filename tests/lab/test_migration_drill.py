@@ -23,6 +23,7 @@ from rabbitmq_ec2.lab.paths import LabPaths, cache_directory
 from rabbitmq_ec2.lab.system import run
 from rabbitmq_ec2.operations.clients.nodes import read_nodes
 from rabbitmq_ec2.settings.load import load_environment
+from tests.lab.amqp_client import connected
 from tests.lab.apart.brokers import AMQP, API, PORTS, plain_brokers
 from tests.lab.deployed import Lab, make
 from tests.lab.migration import move_fleet, side_of
@@ -32,6 +33,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.drill]
 NAME = "exodus"
 LINES = 15
 CLUSTER = 3
+LARGE = 17 * 2**20
+"""Bytes of a message that RabbitMQ 3 accepts by default, and RabbitMQ 4 does not."""
 
 
 @pytest.fixture
@@ -41,6 +44,7 @@ def target(changed_project: Path) -> Iterator[Lab]:
     settings = yaml.safe_load((folder / "local.yaml").read_text())
     settings |= {"name": NAME, "cluster_name": f"rabbitmq-{NAME}", "aws_endpoint": "http://localhost:4595"}
     settings["access"]["egress"] = [{"cidr": settings["vpc"]["create"]["cidr"], "port": AMQP + PORTS * CLUSTER + 1}]
+    settings["broker"] = {"config": {"max_message_size": LARGE}}
     (folder / f"{NAME}.yaml").write_text(yaml.safe_dump(settings))
     environment = load_environment(NAME, folder)
     try:
@@ -116,3 +120,9 @@ def test_sixty_services_move_and_a_node_is_lost(target: Lab, changed_project: Pa
             rate=0.2,
         )
         assert wrong == []
+
+    with connected(host, target.credentials()) as channel:
+        channel.confirm_delivery()
+        channel.queue_declare("large", durable=True)
+        channel.basic_publish("", "large", bytes(LARGE))
+        assert len(channel.basic_get("large", auto_ack=True)[2]) == LARGE
