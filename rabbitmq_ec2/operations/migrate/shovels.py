@@ -112,9 +112,11 @@ class Shovels:
     def stop(self, shovel: Shovel) -> None:
         """End it. What it had not confirmed is in its queue again."""
         # The target's plugin lets it acknowledge what it has published. Without that, those messages arrive twice.
+        # One of release 0.8 may run under a delivery limit of 0, which would drop what it holds back meanwhile.
         with suppress(Unreachable):
-            identity = {"vhost": shovel.vhost, "name": PREFIX + shovel.name}
-            self._target.broker.change("POST", "migration-shovels", identity)
+            if self.options().get(shovel):
+                identity = {"vhost": shovel.vhost, "name": PREFIX + shovel.name}
+                self._target.broker.change("POST", "migration-shovels", identity)
 
         remove(self._target.broker, _path(shovel))
         self._source.dismiss(_user(shovel))

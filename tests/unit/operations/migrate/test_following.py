@@ -225,6 +225,20 @@ def test_a_limit_in_an_argument_gets_no_shovel(version, limit):
     assert pair.shovels() == []
 
 
+@pytest.mark.parametrize("is_of_0_8", [False, True])
+def test_a_shovel_is_drained_only_if_its_delivery_limit_was_checked(is_of_0_8):
+    pair = moved()
+    pair.follow()
+    if is_of_0_8:
+        del pair.definition()["src-consumer-args"][PAUSES]
+
+    pair.follower.remove_all()
+
+    drained = [body["name"] for _, path, body in pair.target.calls if path == "migration-shovels"]
+    assert drained == ([] if is_of_0_8 else ["migration forward q"])
+    assert pair.shovels() == []
+
+
 def test_the_sheet_cannot_allow_a_shovel_under_a_limit_of_zero():
     pair = moved("4.3.5", {"shovel_despite_limit": ("q",)}, type="quorum", arguments={"x-delivery-limit": 0})
     assert "the sheet cannot allow" in pair.follow()
