@@ -24,8 +24,9 @@ LIFTED = 2**53 - 1
 """Deliveries: the largest integer that every JSON reader keeps. -1 means "no limit" only from RabbitMQ 4.0 on."""
 
 REMEDY = (
-    "Move its publishers in the same wave, and its consumers once it is empty. Or make sure that the other cluster has "
-    "room for its messages and accepts their size, and list the queue under `shovel_despite_limit` in the sheet."
+    "Move its publishers in the same wave, and its consumers once it is empty. Or, if the limit is above 0, make sure "
+    "that the other cluster has room for its messages and accepts their size, and list the queue under "
+    "`shovel_despite_limit` in the sheet."
 )
 
 _KEY = "delivery-limit"
