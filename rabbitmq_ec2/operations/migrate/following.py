@@ -8,6 +8,7 @@ from rabbitmq_ec2.cluster.errors import Rejected
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.migrate.delivery_limits import DeliveryLimits, fixed_limit
 from rabbitmq_ec2.operations.migrate.directions import Intent, direction, unmoved_queues
+from rabbitmq_ec2.operations.migrate.early_publishers import EarlyPublishers
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
 from rabbitmq_ec2.operations.migrate.obstacles import Obstacle, Obstacles
 from rabbitmq_ec2.operations.migrate.shovels import Direction, Options, Shovel, Shovels
@@ -40,6 +41,7 @@ class Follower:
         self._migration = migration
         self._sides = sides
         self._shovels = Shovels(sides)
+        self._early = EarlyPublishers(migration, sides)
         self._stranded_since: dict[Place, float] = {}
         self._wanted_since: dict[Shovel, float] = {}
 
@@ -133,11 +135,7 @@ class Follower:
         }
 
     def _stranded(self, source: View, target: View) -> list[Place]:
-        """The queues with messages on the target and consumers on the source, unless federation is making copies."""
-        places = [place for place in source.consumers if target.messages.get(place) and place not in target.consumers]
-        if places and self._sides.target.ours("parameters", "federation-upstream"):
-            places = []
-
+        places = self._early.stranded(source, target)
         now = time.monotonic()
         self._stranded_since = {place: self._stranded_since.get(place, now) for place in places}
         return [place for place, since in self._stranded_since.items() if now - since >= STRANDED_SECONDS]

@@ -15,6 +15,7 @@ from typing import Literal
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.migrate.directions import Intent, queues_of
+from rabbitmq_ec2.operations.migrate.early_publishers import EarlyPublishers
 from rabbitmq_ec2.operations.migrate.expiry import expired_queues
 from rabbitmq_ec2.operations.migrate.federation import Federation
 from rabbitmq_ec2.operations.migrate.following import Follower, Outcome
@@ -146,6 +147,7 @@ class Move:
         self._sides, self._wave, self._towards = sides, battery, towards
         self._federation, self._absent = federation, absent
         self._follower = Follower(migration, sides)
+        self._early = EarlyPublishers(migration, sides)
         if towards == "target":
             self._intent = forward_intent(migration, absent, arriving=battery.queues())
         else:
@@ -196,7 +198,11 @@ class Move:
                 shovels=outcome.shovels,
                 dead_letters=sum(dead_letters(target).values()),
                 grows=grows,
-                obstacles=[*described(outcome.obstacles), *expired_queues(self._migration, source, target)],
+                obstacles=[
+                    *described(outcome.obstacles),
+                    *expired_queues(self._migration, source, target),
+                    *self._early.warnings(source, target),
+                ],
                 unfinished=[queue for _, queue in unfinished],
             )
         except (Unreachable, OperationError) as error:  # the latter when a node comes back without its plugins

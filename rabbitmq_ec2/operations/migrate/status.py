@@ -4,6 +4,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from rabbitmq_ec2.operations.migrate.directions import Intent
+from rabbitmq_ec2.operations.migrate.early_publishers import EarlyPublishers
 from rabbitmq_ec2.operations.migrate.expiry import expired_queues
 from rabbitmq_ec2.operations.migrate.federation import Federation
 from rabbitmq_ec2.operations.migrate.following import wanted_shovels
@@ -72,7 +73,11 @@ def status(
     return Status(
         batteries=[where(wave) for wave in plan],
         links=[f"down: {link}" for link in federation.troubles()] or (["all run"] if federation.left() else []),
-        warnings=[*federation.warnings(), *expired_queues(migration, source, target)],
+        warnings=[
+            *federation.warnings(),
+            *expired_queues(migration, source, target),
+            *EarlyPublishers(migration, sides).warnings(source, target),
+        ],
         shovels=[shovel.name for shovel in Shovels(sides).there()],
         waiting=[*_waiting(sides.source), *_waiting(sides.target)],
         obstacles=_obstacles(migration, sides, source, target),
@@ -86,8 +91,7 @@ def _obstacles(migration: Migration, sides: Sides, source: View, target: View) -
     if any(map(obstacles.has_backlog, existing)):
         obstacles.watch_for_failures()
 
-    has_copies = bool(sides.target.ours("parameters", "federation-upstream"))
-    intent = Intent(returning=() if has_copies else source.consumers)
+    intent = Intent(returning=EarlyPublishers(migration, sides).stranded(source, target))
 
     found = {}
     for shovel in wanted_shovels(migration, source, target, existing, intent):

@@ -6,8 +6,11 @@ import pytest
 
 from rabbitmq_ec2.operations.migrate import following
 from rabbitmq_ec2.operations.migrate.delivery_limits import LIFTED
+from rabbitmq_ec2.operations.migrate.early_publishers import EarlyPublishers
 from rabbitmq_ec2.operations.migrate.leftovers import lifted_limits
+from rabbitmq_ec2.operations.migrate.migration_file import Service
 from rabbitmq_ec2.operations.migrate.shovels import PAUSES
+from rabbitmq_ec2.operations.migrate.view import look
 from tests.unit.operations.migrate.fake_pair import FakePair
 from tests.unit.operations.migrate.fake_side import consumer, queue
 
@@ -84,15 +87,45 @@ def test_the_opposite_shovel_makes_way_for_an_exclusive_consumer(way, opposite):
     assert pair.shovels() == []
 
 
-@pytest.mark.parametrize(("is_federated", "shovels"), [(False, ["back q"]), (True, [])])
-def test_an_early_publishers_messages_go_back_but_federated_copies_do_not(is_federated, shovels):
+def with_publisher(*, has_moved, federated=""):
     pair = FakePair()
+    pair.migration.services["shop"] = Service(owner="team", publishes=("orders",))
+    pair.source.lists["bindings"] = [
+        {"vhost": "/", "source": "orders", "destination": "q", "destination_type": "queue"}
+    ]
     pair.source.serves("q")
-    pair.target.holds(queue("q", 5))
-    if is_federated:
+    (pair.target if has_moved else pair.source).lists["connections"] = [{"name": "shop", "user": "shop", "vhost": "/"}]
+    if federated:
         pair.target.lists["parameters"] = [{"component": "federation-upstream", "name": "migration federation /"}]
+        pair.target.lists["policies"] = [{"vhost": "/", "name": f"migration {federated}"}]
+    return pair
+
+
+@pytest.mark.parametrize(
+    ("federated", "has_moved", "shovels"),
+    [("", False, ["back q"]), ("other", False, ["back q"]), ("orders", True, ["back q"]), ("orders", False, [])],
+)
+def test_an_early_publishers_messages_go_back_but_mere_copies_do_not(federated, has_moved, shovels):
+    pair = with_publisher(has_moved=has_moved, federated=federated)
+    pair.target.holds(queue("q", 5))
     pair.follow()
     assert pair.shovels() == shovels
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_an_expiring_queue_is_kept_for_an_early_publisher_that_is_quiet(has_moved):
+    pair = with_publisher(has_moved=has_moved)
+    pair.target.holds(queue("q", arguments={"x-expires": 9}))
+    pair.follow()
+    assert pair.shovels() == ["back q"] * has_moved
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_a_queue_that_an_early_publisher_misses_is_named(has_moved):
+    pair = with_publisher(has_moved=has_moved)
+    pair.target.holds()
+    warnings = EarlyPublishers(pair.migration, pair.sides).warnings(look(pair.sides.source), look(pair.sides.target))
+    assert len(warnings) == has_moved
 
 
 @pytest.mark.parametrize("about", [{"type": "stream"}, {"auto_delete": True}, {"exclusive": True}])
