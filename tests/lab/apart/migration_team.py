@@ -106,17 +106,24 @@ class Team(ExitStack):
 
     @contextmanager
     def publishing(self, side, queue):
-        """Publish without a break. Yields the growing list of the numbers."""
+        """Publish without confirms, so that a shovel always has messages under way. Yields the growing list of numbers."""
         published = []
         done = threading.Event()
 
-        def numbers():
-            while not done.wait(0.001):
+        def publish():
+            with side.channel(vhost=self.vhost) as confirming:
+                channel = confirming.connection.channel()
+                while not done.wait(0.002):
+                    channel.basic_publish(queue, "order.new", str(len(published)))
+                    published.append(len(published))
+
+                # The last one is confirmed, and with it those before.
+                channel.confirm_delivery()
+                channel.basic_publish(queue, "order.new", str(len(published)))
                 published.append(len(published))
-                yield published[-1]
 
         with ThreadPoolExecutor() as pool:
-            publisher = pool.submit(self.publish, side, queue, numbers())
+            publisher = pool.submit(publish)
             try:
                 yield published
             finally:

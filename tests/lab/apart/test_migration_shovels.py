@@ -134,7 +134,7 @@ def test_consumers_return_while_no_command_runs_and_abort_brings_back_the_rest(t
     assert team.temporary_objects() == []
 
 
-@pytest.mark.parametrize("kind", ["classic", "quorum"])
+@pytest.mark.parametrize("kind", ["classic", pytest.param("quorum", marks=pytest.mark.drill)])
 def test_a_busy_shovel_that_pauses_or_is_removed_repeats_no_message(team, kind):
     team.declare("busy", queue_type=kind)
     team.write_sheet(["busy"])
