@@ -106,7 +106,7 @@ class Team(ExitStack):
 
     @contextmanager
     def publishing(self, side, queue):
-        """Publish without confirms, so that a shovel always has messages under way. Yields the growing list of numbers."""
+        """Publish without confirms, so that a shovel always has messages under way. Yields their numbers."""
         published = []
         done = threading.Event()
 

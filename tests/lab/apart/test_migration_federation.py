@@ -143,6 +143,7 @@ def test_an_operator_can_give_up_a_backlog_of_copies(pair, tmp_path, monkeypatch
                 shop.federation.on()
 
         shop.target.api("DELETE", f"policies/{shop.vhost}/{quoted('migration events')}")
+        until(lambda: not LinkQueues(shop.sides).consumed([(shop.vhost, "events")]))
         shop.source.api("DELETE", f"queues/{shop.vhost}/{quoted('federation: events -> new')}")
         assert shop.federation.on() == []
         assert LinkQueues(shop.sides).existing() == {}
