@@ -39,7 +39,8 @@ class EarlyPublishers:
         lacking -= target.queues.keys()
         return [
             f"queue {name} in {vhost} does not exist on the target, and misses what is published there. "
-            "Run `migrate topology --yes` while `migrate run` is running, or move its consumers now."
+            "Move its consumers now. Or, while `migrate run` is running, repeat `migrate topology --yes`, "
+            "or declare and bind it there if it is not durable."
             for vhost, name in sorted(lacking and lacking & self._fed_on(target))
         ]
 

@@ -126,6 +126,7 @@ def test_a_queue_that_an_early_publisher_misses_is_named(has_moved):
     pair.target.holds()
     warnings = EarlyPublishers(pair.migration, pair.sides).warnings(look(pair.sides.source), look(pair.sides.target))
     assert len(warnings) == has_moved
+    assert all("declare and bind it there if it is not durable" in warning for warning in warnings)
 
 
 @pytest.mark.parametrize("about", [{"type": "stream"}, {"auto_delete": True}, {"exclusive": True}])
