@@ -109,17 +109,18 @@ class Team(ExitStack):
         """Publish without confirms, so that a shovel always has messages under way. Yields their numbers."""
         published = []
         done = threading.Event()
+        persistent = pika.BasicProperties(delivery_mode=2)  # a classic queue confirms any other message at once
 
         def publish():
             with side.channel(vhost=self.vhost) as confirming:
                 channel = confirming.connection.channel()
                 while not done.wait(0.002):
-                    channel.basic_publish(queue, "order.new", str(len(published)))
+                    channel.basic_publish(queue, "order.new", str(len(published)), persistent)
                     published.append(len(published))
 
                 # The last one is confirmed, and with it those before.
                 channel.confirm_delivery()
-                channel.basic_publish(queue, "order.new", str(len(published)))
+                channel.basic_publish(queue, "order.new", str(len(published)), persistent)
                 published.append(len(published))
 
         with ThreadPoolExecutor() as pool:
