@@ -44,6 +44,7 @@ class Follower:
         self._early = EarlyPublishers(migration, sides)
         self._stranded_since: dict[Place, float] = {}
         self._wanted_since: dict[Shovel, float] = {}
+        self._once_locked: set[Place] = set()
 
     def follow(self, source: View, target: View, intent: Intent) -> Outcome:
         """Make one pass over all queues. A queue that cannot have its shovel delays no other. Raises Unreachable."""
@@ -54,6 +55,7 @@ class Follower:
         unmoved = unmoved_queues(self._migration, source, target)
         unconsumed = {place: way for place, way in intent.unconsumed.items() if way == "back" or place not in unmoved}
         intent = replace(intent, unconsumed=unconsumed, returning={*intent.returning, *self._stranded(source, target)})
+        intent = replace(intent, moving={**self._exclusive_moves(source, target), **intent.moving})
         wanted = wanted_shovels(self._migration, source, target, list(existing), intent)
         refused = {shovel: obstacle for shovel in wanted if (obstacle := obstacles.to_starting(shovel))}
         allowed = [shovel for shovel in wanted if shovel not in refused]
@@ -139,6 +141,12 @@ class Follower:
         now = time.monotonic()
         self._stranded_since = {place: self._stranded_since.get(place, now) for place in places}
         return [place for place, since in self._stranded_since.items() if now - since >= STRANDED_SECONDS]
+
+    def _exclusive_moves(self, source: View, target: View) -> dict[Place, Direction]:
+        """An exclusive consumer may move before its wave. A queue that would expire keeps its shovel until then."""
+        self._once_locked.update(source.locked)
+        places = self._once_locked & target.queues.keys()
+        return {place: "forward" for place in places if not target.queues[place].expires}
 
 
 def wanted_shovels(

@@ -68,6 +68,8 @@ class View:
     """The queues that a shovel of the migration consumes."""
     relayed: Collection[Place] = ()
     """The queues that somebody else's shovel on this cluster consumes."""
+    locked: Collection[Place] = ()
+    """The queues that have an exclusive consumer."""
 
     def of(self, name: str, service: Service) -> list[Connection]:
         """The service's connections."""
@@ -85,6 +87,7 @@ def look(side: Side) -> View:
     consumers: dict[Place, list[Connection]] = {}
     shoveled: set[Place] = set()
     relayed: set[Place] = set()
+    locked: set[Place] = set()
     for item in side.broker.get("consumers", list):
         place = _place(item["queue"])
         # A new consumer is listed before its channel is.
@@ -99,6 +102,8 @@ def look(side: Side) -> View:
             relayed.add(place)
         elif not connection.is_ours:
             consumers.setdefault(place, []).append(connection)
+            if item.get("exclusive"):
+                locked.add(place)
 
     return View(
         messages={_place(item): item.get("messages", 0) for item in queues},
@@ -109,6 +114,7 @@ def look(side: Side) -> View:
         queues={_place(item): Queue.of(item) for item in queues},
         shoveled=shoveled,
         relayed=relayed,
+        locked=locked,
     )
 
 

@@ -112,6 +112,22 @@ def test_an_early_publishers_messages_go_back_but_mere_copies_do_not(federated, 
     assert pair.shovels() == shovels
 
 
+@pytest.mark.parametrize(
+    ("is_exclusive", "arguments", "shovels"),
+    [(True, {}, []), (False, {}, ["back q"]), (True, {"x-expires": 9}, ["back q"])],
+)
+def test_an_exclusive_consumer_can_follow_an_early_publisher_before_its_wave(is_exclusive, arguments, shovels):
+    pair = with_publisher(has_moved=True, federated="orders")
+    pair.source.lists["consumers"][0]["exclusive"] = is_exclusive
+    pair.target.holds(queue("q", 5, arguments=arguments))
+    pair.follow()
+    assert pair.shovels() == ["back q"]
+
+    pair.source.lists["consumers"] = []
+    pair.follow()
+    assert pair.shovels() == shovels
+
+
 @pytest.mark.parametrize("has_moved", [False, True])
 def test_an_expiring_queue_is_kept_for_an_early_publisher_that_is_quiet(has_moved):
     pair = with_publisher(has_moved=has_moved)
