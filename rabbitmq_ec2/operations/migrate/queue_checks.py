@@ -74,7 +74,8 @@ def expiring_queues(case: Case) -> Iterator[Finding]:
             text = f"queue {place[1]} in {place[0]} expires, with its messages and bindings, if nothing consumes it"
             remedy = (
                 "Move its consumers only while `migrate run` is running. "
-                "If it gets no shovel, move its publishers in the same wave, and its consumers once it is empty."
+                "If it gets no shovel, move its publishers in the same wave, and its consumers once it is empty. "
+                "If it expires, an exchange that `migrate federate on` has linked still delivers new messages."
             )
             yield Finding("unknown", case.owners(place), text, remedy)
 
