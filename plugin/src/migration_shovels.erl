@@ -1,8 +1,9 @@
 %% Keeps a migration's shovels from doing harm while no command watches them (operations/migrate/shovels.py). It only
 %% stops and restarts their processes, and never changes their stored definitions.
 %%
-%% A shovel pauses while the queue that it fills has no consumer. Its consumers may be back on the source, where it would
-%% take their messages, lock out an exclusive consumer, and stay the single active one.
+%% A forward shovel pauses while the queue that it fills has no consumer. Its consumers may be back on the source, where it
+%% would take their messages, lock out an exclusive consumer, and stay the single active one. A back shovel pauses while
+%% the queue that it empties has another consumer, because nobody may be left on the source.
 %%
 %% A shovel that fails continues with one message at a time. A message that closes its channel, such as an oversized one,
 %% also cancels the confirms of those before it, which would be duplicated on every reconnection.
@@ -10,10 +11,12 @@
 -behaviour(gen_server).
 -export([start_link/0, states/0, drain/1, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
-%% Milliseconds between two sweeps, and for a queue to answer. A shovel pauses after two sweeps without a consumer.
+%% Milliseconds between two sweeps, and for a queue to answer. A shovel pauses once two sweeps call for it.
 -define(EVERY, 1000).
 %% Sweeps without a failure after which a shovel gets its full prefetch again.
 -define(RECOVERY, 10).
+%% A consumer argument of every shovel, except those of release 0.8 and earlier.
+-define(PAUSES, <<"x-migration-pauses">>).
 -define(SHOVELS, rabbit_shovel_dyn_worker_sup_sup).
 
 -type shovel() :: {VHost :: binary(), Name :: binary()}.
@@ -122,11 +125,20 @@ restart(Shovel, Overrides) ->
     end.
 
 is_idle({VHost, <<"migration forward ", Queue/binary>>} = Shovel) ->
-    case rabbit_data_coercion:to_map(maps:get(<<"src-consumer-args">>, definition(Shovel), [])) of
-        #{<<"x-migration-pauses">> := true} -> consumers(rabbit_amqqueue:lookup(rabbit_misc:r(VHost, queue, Queue))) =:= 0;
+    case consumer_arguments(Shovel) of
+        #{?PAUSES := true} -> consumers(rabbit_amqqueue:lookup(rabbit_misc:r(VHost, queue, Queue))) =:= 0;
         _ -> false
     end;
-is_idle(_) ->
+is_idle({VHost, <<"migration back ", Queue/binary>>} = Shovel) ->
+    is_map_key(?PAUSES, consumer_arguments(Shovel)) andalso has_application(rabbit_amqqueue:lookup(rabbit_misc:r(VHost, queue, Queue))).
+
+consumer_arguments(Shovel) -> rabbit_data_coercion:to_map(maps:get(<<"src-consumer-args">>, definition(Shovel), [])).
+
+%% Counts first, because only that has a short timeout.
+has_application({ok, Q}) ->
+    IsApplication = fun({_, _, _, _, _, _, Arguments, _}) -> not lists:keymember(?PAUSES, 1, Arguments) end,
+    consumers({ok, Q}) > 0 andalso lists:any(IsApplication, rabbit_amqqueue:consumers(Q));
+has_application({error, not_found}) ->
     false.
 
 %% Fails for a queue that does not answer, where rabbit_quorum_queue:stat/1 would report no consumers.

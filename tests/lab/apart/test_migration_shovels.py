@@ -157,6 +157,27 @@ def test_a_busy_shovel_that_pauses_or_is_removed_repeats_no_message(team, kind):
     assert worker.receive(published) == published
 
 
+def test_a_shovel_back_pauses_for_a_consumer_that_moves_while_no_command_runs(team):
+    team.declare("work")
+    team.write_sheet(["work"])
+    unmoved = team.consume(team.source, "work")
+    team.await_statistics()
+    team.migrate("back", "1")
+    team.publish(team.target, "work", [0])
+    assert unmoved.receive([0]) == [0]
+    unmoved.stop()
+
+    moved = team.consume(team.target, "work")
+    until(lambda: team.state(team.target, "work").consumer_count == 1)
+    team.publish(team.target, "work", range(1, 50))
+    assert moved.receive(range(1, 50)) == list(range(1, 50))
+    moved.stop()
+
+    team.publish(team.target, "work", [50])
+    assert team.consume(team.source, "work").receive([50]) == [50]
+    team.migrate("shovel", "off", "--now")
+
+
 @pytest.mark.drill
 def test_a_fixed_delivery_limit_costs_no_message(team):
     limit_size(team.target, 1000)
