@@ -26,6 +26,8 @@ pytestmark = [
         reason="unexpected_delivery_and_no_default_consumer|reached_max_restart_intensity",
         loops=True,
     ),
+    # That client can also take the end of a new shovel's declaration channel for a failure. The shovel starts again.
+    pytest.mark.expects_crash(process="rabbit_shovel_dyn_worker_sup", reason="shutdown, ?restart"),
 ]
 
 MOVE = ["topology --yes", "run --yes"]
