@@ -136,10 +136,18 @@ consumer_arguments(Shovel) -> rabbit_data_coercion:to_map(maps:get(<<"src-consum
 
 %% Counts first, because only that has a short timeout.
 has_application({ok, Q}) ->
-    IsApplication = fun({_, _, _, _, _, _, Arguments, _}) -> not lists:keymember(?PAUSES, 1, Arguments) end,
+    IsApplication = fun(Consumer) -> is_application(amqqueue:get_type(Q), Consumer) end,
     consumers({ok, Q}) > 0 andalso lists:any(IsApplication, rabbit_amqqueue:consumers(Q));
 has_application({error, not_found}) ->
     false.
+
+%% A quorum queue also lists an unacknowledged basic.get, and consumers that have lost their node. Those can
+%% look like any waiting consumer, but a working one does not wait there, because it outranks the shovel.
+is_application(rabbit_quorum_queue, {_, _, Acknowledges, _, _, Status, _, _})
+  when Acknowledges =:= undefined; Status =/= up, Status =/= single_active ->
+    false;
+is_application(_, {_, _, _, _, _, _, Arguments, _}) ->
+    not lists:keymember(?PAUSES, 1, Arguments).
 
 %% Fails for a queue that does not answer, where rabbit_quorum_queue:stat/1 would report no consumers.
 consumers({ok, Q}) ->

@@ -171,10 +171,13 @@ def test_a_shovel_back_pauses_for_a_consumer_that_moves_while_no_command_runs(te
     until(lambda: team.state(team.target, "work").consumer_count == 1)
     team.publish(team.target, "work", range(1, 50))
     assert moved.receive(range(1, 50)) == list(range(1, 50))
-    moved.stop()
 
-    team.publish(team.target, "work", [50])
-    assert team.consume(team.source, "work").receive([50]) == [50]
+    # A quorum queue lists an unacknowledged basic.get as a consumer, which must not keep the shovel paused.
+    team.publish(team.target, "work", [50, 51])
+    with team.target.channel(vhost=team.vhost) as channel:
+        assert int(channel.basic_get("work")[2]) == 51
+        moved.stop()
+        assert team.consume(team.source, "work").receive([50]) == [50]
     team.migrate("shovel", "off", "--now")
 
 
