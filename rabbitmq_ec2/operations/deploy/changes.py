@@ -137,10 +137,18 @@ def _end(before: Template, now: Template | None, ends: Mapping[str, str], region
     changes = [
         f"its {name} would change"
         if renewed.get(name) != new.get(name)
-        else f"{name} changes from {shown(old.get(name))} to {shown(new.get(name))}"
-        for name in replaced_for(before["Type"], region, old, renewed)
+        else _change(name, old.get(name), new.get(name))
+        for name in dict.fromkeys(path.partition(".")[0] for path in replaced_for(before["Type"], region, old, renewed))
     ]
     return f"would be replaced ({'; '.join(changes)})" if changes else None
+
+
+def _change(name: str, old: Any, new: Any) -> str:
+    """Names the innermost values that differ, because `shown` would cut them out of a long property."""
+    if not (isinstance(old, Mapping) and isinstance(new, Mapping)):
+        return f"{name} changes from {shown(old)} to {shown(new)}"
+    keys = [key for key in {**old, **new} if old.get(key) != new.get(key)]
+    return "; ".join(_change(f"{name}.{key}", old.get(key), new.get(key)) for key in keys)
 
 
 def _renewed(value: Any, ends: Mapping[str, str]) -> Any:
@@ -160,6 +168,6 @@ def _exports(template: Template) -> dict[str, Any]:
 
 
 def _document(body: Any) -> Template:
-    """boto3 gives a template in JSON as the object that it is."""
-    document: Template = json.loads(body) if isinstance(body, str) else body
+    """boto3 parses a JSON template into OrderedDicts, which messages would show as such."""
+    document: Template = json.loads(body if isinstance(body, str) else json.dumps(body))
     return document

@@ -1,6 +1,8 @@
 """A deployment that AWS would refuse is refused here, with all reasons, and nothing is done."""
 
 import json
+import re
+from collections import OrderedDict
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -110,3 +112,30 @@ def test_the_kind_of_storage_does_not_change(assembly: Path, parameter: str, sam
         refuse_impossible(on(other), deployed, assembly)
     assert caught.value.code == ExitCode.REFUSED
     assert "`rabbitmq-ec2 migrate` or `rabbitmq-ec2 restore`" in caught.value.remedy
+
+
+@pytest.mark.parametrize(
+    ("root", "reason"),
+    [
+        ({"Path": "/typo"}, "RootDirectory.Path changes from '/data' to '/typo'"),
+        (
+            {"Path": "/data", "CreationInfo": {"OwnerUid": "0"}},
+            "RootDirectory.CreationInfo changes from null to {'OwnerUid': '0'}",
+        ),
+    ],
+)
+@pytest.mark.parametrize("is_reversed", [False, True])
+def test_a_nested_change_is_named_once_with_its_values(assembly, root, reason, is_reversed):
+    def storage(directory):
+        access_point = {"Type": "AWS::EFS::AccessPoint", "Properties": {"RootDirectory": directory}}
+        return json.dumps(network("") | {"Resources": {"Vpc": access_point}})
+
+    old, new = storage({"Path": "/data"}), storage(root)
+    if is_reversed:
+        old, new, reason = new, old, re.sub("from (.+) to (.+)", r"from \2 to \1", reason)
+    (assembly / "mq-network.template.json").write_text(new)
+    deployed = {"mq-network": json.loads(old, object_pairs_hook=OrderedDict), "mq-cluster": CLUSTER}  # as boto3 does
+
+    with pytest.raises(OperationError) as caught:
+        refuse_impossible(ENVIRONMENT, aws(deployed), assembly)
+    assert f"would be replaced ({reason})" in str(caught.value)
