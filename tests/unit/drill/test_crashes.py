@@ -345,3 +345,29 @@ def test_a_stall_may_outlast_a_vote_or_the_declaration_or_deletion_of_a_queue(re
     crash = crashed("ra_server_proc:init/1" if "ra_log_meta" in reason else "rabbit_channel:init/1", reason)
     assert crash.is_expected(BY_NAME["efs-stall-3"].expected_crashes) is is_expected
     assert not crash.is_expected(BY_NAME["lose-one"].expected_crashes)
+
+
+def stream_member_ended(module, context, reason):
+    lines = [
+        "supervisor: {local,osiris_server_sup}",
+        f"errorContext: {context}",
+        f"reason: {reason}",
+        'offender: [{pid,<0.4879.0>}, {id,<<"__events_1798815383290484796">>},',
+        f"{{mfargs,{{{module},start_link,undefined}}}}, {{shutdown,5000}}]",
+    ]
+    return Crash("node", [lines])
+
+
+@pytest.mark.parametrize(
+    ("module", "context", "reason", "is_routine"),
+    [
+        ("osiris_writer", "shutdown_error", "killed", True),
+        ("osiris_replica", "child_terminated", "{badrpc,{'EXIT',killed}}", True),
+        ("osiris_writer", "child_terminated", "killed", False),
+        ("osiris_writer", "shutdown_error", "{badmatch,{error,eio}}", False),
+        ("osiris_replica", "shutdown_error", "killed", False),
+        ("osiris_replica", "child_terminated", "{badrpc,{'EXIT',{invalid_epoch,8,7}}}", False),
+    ],
+)
+def test_a_stream_leader_that_is_replaced_while_it_starts_is_routine(module, context, reason, is_routine):
+    assert stream_member_ended(module, context, reason).is_expected() is is_routine
