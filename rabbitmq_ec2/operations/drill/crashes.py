@@ -56,9 +56,9 @@ ROUTINE = (
     Pattern(r"osiris_replica\b", "inet.tcp_close.*osiris_replica.terminate"),
     # The process that feeds a stream replica ends when that is lost.
     Pattern("osiris_replica_reader", r"badmatch,noconnect\}"),
-    # A stream's new leader first reads its last segment, and is killed if the next election waits 5 s for that.
-    Pattern(r"mfargs, ?\{osiris_writer,", "shutdown_error reason: killed"),
-    # The replicas that wait for that leader end with it, and start again under the next one.
+    # A stream's new leader first reads its last segment. Until then, neither it nor a waiting replica stops in time.
+    Pattern(r"mfargs, ?\{osiris_(writer|replica),", "shutdown_error reason: killed"),
+    # The replicas that wait for a killed leader end with it, and start again under the next one.
     Pattern(r"osiris_replica\b", r"\{badrpc, ?\{'EXIT', ?killed\}\}"),
     # A declaration finds a member of an interrupted one.
     Pattern(r"ra_server_sup\}", r"start_error reason: \{already_started"),

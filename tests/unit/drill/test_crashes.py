@@ -362,12 +362,13 @@ def stream_member_ended(module, context, reason):
     ("module", "context", "reason", "is_routine"),
     [
         ("osiris_writer", "shutdown_error", "killed", True),
+        ("osiris_replica", "shutdown_error", "killed", True),
         ("osiris_replica", "child_terminated", "{badrpc,{'EXIT',killed}}", True),
         ("osiris_writer", "child_terminated", "killed", False),
         ("osiris_writer", "shutdown_error", "{badmatch,{error,eio}}", False),
-        ("osiris_replica", "shutdown_error", "killed", False),
+        ("osiris_replica", "child_terminated", "killed", False),
         ("osiris_replica", "child_terminated", "{badrpc,{'EXIT',{invalid_epoch,8,7}}}", False),
     ],
 )
-def test_a_stream_leader_that_is_replaced_while_it_starts_is_routine(module, context, reason, is_routine):
+def test_stream_members_that_are_stopped_while_their_leader_starts_are_routine(module, context, reason, is_routine):
     assert stream_member_ended(module, context, reason).is_expected() is is_routine
