@@ -26,7 +26,7 @@ from pika.adapters.blocking_connection import BlockingChannel
 from rabbitmq_ec2.cluster.commands import Result
 from rabbitmq_ec2.cluster.commands import run as run_program
 from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
+from rabbitmq_ec2.lab.images.image import Recipe, ensure_image
 from rabbitmq_ec2.lab.mounts import unmount
 from rabbitmq_ec2.lab.network import in_namespace
 from rabbitmq_ec2.lab.paths import cache_directory
@@ -201,9 +201,9 @@ class Brokers:
         return run(["chroot", self.root, *command], timeout=60).stdout.strip()
 
 
-def broker_image() -> Path:
-    """The ordinary host image, unless `make qualify` names one with the release files that it tests."""
-    return Path(os.environ.get("BROKER_IMAGE") or ensure_image(cache_directory(), DEBIAN))
+def broker_image(recipe: Recipe = DEBIAN) -> Path:
+    """The recipe's image, unless `make qualify` names one with the release files that it tests."""
+    return Path(os.environ.get("BROKER_IMAGE") or ensure_image(cache_directory(), recipe))
 
 
 @contextmanager

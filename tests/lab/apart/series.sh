@@ -49,6 +49,7 @@ recompile_and_package_rabbitmq() {
     case $path in
       rabbitmq_@(management?(_agent)|peer_discovery_@(common|consul)|prelaunch|prometheus|web_dispatch)-*) ;;
       rabbitmq_@(amqp_client|auth_backend_oauth2|mqtt|stomp|stream?(_common))-*) ;; # for the broker tests of `make qualify`
+      rabbitmq_@(shovel|?(exchange_|queue_)federation|federation_common)-*) ;;       # for its migration step
       rabbitmq_* | eetcd-*) rm -r "$path" ;;
       *) [ ! -d "$older/plugins/$path" ] || rm -r "$path/ebin" ;;
     esac

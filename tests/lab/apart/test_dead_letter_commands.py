@@ -94,6 +94,7 @@ def test_a_purge_deletes_what_was_shown_although_urgent_letters_arrive(tool, cha
 
 @only("operator ours", "operator stock")
 def test_the_printed_purge_deletes_nothing_when_it_is_repeated(tool, channel, monkeypatch):
+    monkeypatch.setattr(commands, "find_environment", lambda _: None)
     monkeypatch.setattr(commands, "Deployment", lambda _: None)
     monkeypatch.setattr(commands, "broker_of", lambda _: tool.api())
     monkeypatch.setattr(commands, "amqp_parameters", lambda *_: tool.parameters())

@@ -6,8 +6,6 @@ import pytest
 
 from rabbitmq_ec2.cluster.migration_plugins import PLUGINS
 from rabbitmq_ec2.lab.images.debian import OLD_DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
 from tests.lab.apart.brokers import broker_image, plain_brokers
 from tests.lab.apart.migration_team import Team, until
@@ -33,7 +31,7 @@ DEFAULT_SIZE = 16 * 2**20
 @pytest.fixture(scope="module")
 def clusters(tmp_path_factory):
     """On the source's RabbitMQ 4.0, every requeue counts toward the delivery limit."""
-    old = ensure_image(cache_directory(), OLD_DEBIAN)
+    old = broker_image(OLD_DEBIAN)
     with (
         plain_brokers(old, tmp_path_factory.mktemp("source"), 1, plugins=(), cluster=71) as source,
         plain_brokers(
