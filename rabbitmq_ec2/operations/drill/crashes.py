@@ -57,6 +57,7 @@ ROUTINE = (
     # The process that feeds a stream replica ends when that is lost.
     Pattern("osiris_replica_reader", r"badmatch,noconnect\}"),
     # A stream's new leader first reads its last segment. Until then, neither it nor a waiting replica stops in time.
+    # A drain causes this too, because it holds up to three elections in a row.
     Pattern(r"mfargs, ?\{osiris_(writer|replica),", "shutdown_error reason: killed"),
     # The replicas that wait for a killed leader end with it, and start again under the next one.
     Pattern(r"osiris_replica\b", r"\{badrpc, ?\{'EXIT', ?killed\}\}"),
@@ -106,6 +107,7 @@ _REASON = re.compile(
 )
 _NAME = re.compile(r"(?m)^ *registered_name: (?!\[\]).*")
 _QUEUE = re.compile(r'\{resource,\s*<<"[^"]*">>,\s*queue,\s*<<"[^"]*">>')
+_STREAM = re.compile(r'\{id,(?:<<)?"[^"]*"(?=(?:>>)?\},\s*\{mfargs,\s*\{osiris_)')
 _OF_A_CLIENT = re.compile(r"cowboy_stream_h|Ranch listener|rabbit_(\w+_)?reader|rabbit_channel|_connection_\w*sup\b")
 _FRAME = re.compile(r"(\w+)\.erl\b")
 _RABBITMQ_MODULE = re.compile(r"(rabbit|amqqueue|mc|ra|osiris|khepri)(_|$)")
@@ -194,7 +196,7 @@ def _mark_loops(crashes: Iterable[Crash]) -> None:
     for crash in crashes:
         if _OF_A_CLIENT.search(crash.process):
             continue
-        name = _NAME.search(crash.text) or _QUEUE.search(crash.text)
+        name = _NAME.search(crash.text) or _QUEUE.search(crash.text) or _STREAM.search(crash.text)
         series = by_name.setdefault("".join(name[0].split()) if name else "", [])
         if series and crash.at - series[-1] > LOOP_PAUSE_SECONDS:
             series.clear()

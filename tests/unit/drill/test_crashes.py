@@ -372,3 +372,23 @@ def stream_member_ended(module, context, reason):
 )
 def test_stream_members_that_are_stopped_while_their_leader_starts_are_routine(module, context, reason, is_routine):
     assert stream_member_ended(module, context, reason).is_expected() is is_routine
+
+
+@pytest.mark.parametrize(
+    ("streams", "is_routine"),
+    [("aaaa", True), ("aaaaa", False), ("abcdefgh", True)],
+    ids=["a drain and one more election", "one stream keeps being killed", "many streams once"],
+)
+def test_kills_of_one_streams_members_form_a_loop(streams, is_routine):
+    found = crashes(
+        "".join(
+            f"2026-12-27 13:00:{7 * number:02}.6+00:00 [error] <0.135.0> {line}\n"
+            for number, stream in enumerate(streams)
+            for line in stream_member_ended("osiris_writer", "shutdown_error", "killed")
+            .text.replace("0.4879.0", f"0.{number}.0")
+            .replace("events", stream)
+            .splitlines()
+        )
+    )
+    assert len(found) == len(streams)
+    assert all(crash.is_expected() for crash in found) is is_routine
