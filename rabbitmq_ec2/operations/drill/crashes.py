@@ -107,7 +107,7 @@ _REASON = re.compile(
 )
 _NAME = re.compile(r"(?m)^ *registered_name: (?!\[\]).*")
 _QUEUE = re.compile(r'\{resource,\s*<<"[^"]*">>,\s*queue,\s*<<"[^"]*">>')
-_STREAM = re.compile(r'\{id,(?:<<)?"[^"]*"(?=(?:>>)?\},\s*\{mfargs,\s*\{osiris_)')
+_STREAM = re.compile(r'"[^"]*"(?=(?:>>)?\},\s*\{mfargs,\s*\{osiris_)')
 _OF_A_CLIENT = re.compile(r"cowboy_stream_h|Ranch listener|rabbit_(\w+_)?reader|rabbit_channel|_connection_\w*sup\b")
 _FRAME = re.compile(r"(\w+)\.erl\b")
 _RABBITMQ_MODULE = re.compile(r"(rabbit|amqqueue|mc|ra|osiris|khepri)(_|$)")

@@ -380,13 +380,14 @@ def test_stream_members_that_are_stopped_while_their_leader_starts_are_routine(m
     ids=["a drain and one more election", "one stream keeps being killed", "many streams once"],
 )
 def test_kills_of_one_streams_members_form_a_loop(streams, is_routine):
+    """A writer's ID is a binary, and a replica's a string."""
     found = crashes(
         "".join(
             f"2026-12-27 13:00:{7 * number:02}.6+00:00 [error] <0.135.0> {line}\n"
             for number, stream in enumerate(streams)
             for line in stream_member_ended("osiris_writer", "shutdown_error", "killed")
             .text.replace("0.4879.0", f"0.{number}.0")
-            .replace("events", stream)
+            .replace('<<"__events_1798815383290484796">>', f'"__{stream}"' if number % 2 else f'<<"__{stream}">>')
             .splitlines()
         )
     )
