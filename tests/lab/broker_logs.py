@@ -1,5 +1,6 @@
 """The logs of every broker that this process's tests start, for the crash check in conftest.py."""
 
+import re
 import subprocess
 import tempfile
 import threading
@@ -22,6 +23,7 @@ SETTLE_SECONDS = 1.0
 SHOWN_CRASHES = 10
 """Kinds of crash whose reports a failure shows in full."""
 
+_NAMED_LATER = re.compile(r"\*\* (Generic server|State machine) |\s*(crasher|supervisor):")
 
 USAGE = 'expects_crash(process="REGEX", reason="REGEX"), with loops=True for a crash loop'
 
@@ -35,7 +37,19 @@ class _Log:
     size: int = 0
 
     def new_crashes(self) -> list[Crash]:
-        return find_crashes(self.name, self.file.read_text(errors="replace").splitlines())[self.judged :]
+        lines = self.file.read_text(errors="replace").splitlines()
+        crashes = find_crashes(self.name, lines)[self.judged :]
+        return crashes[:-1] if crashes and _is_cut_short(crashes[-1], lines[-1]) else crashes
+
+
+def _is_cut_short(crash: Crash, last_line: str) -> bool:
+    """Whether the log ends before Erlang has named the process. Destroying a lab both causes crashes and cuts logs."""
+    return (
+        bool(_NAMED_LATER.match(crash.text))
+        and not re.search(r"(?m)^ *(initial call|offender): ", crash.text)
+        and "[error]" in last_line
+        and last_line.rstrip().endswith(crash.reports[-1][-1] or ">")  # an empty line ends with the process ID
+    )
 
 
 @dataclass

@@ -393,3 +393,58 @@ def test_kills_of_one_streams_members_form_a_loop(streams, is_routine):
     )
     assert len(found) == len(streams)
     assert all(crash.is_expected() for crash in found) is is_routine
+
+
+REPLICA_CLOSES = """\
+[error] <0.46.0> ** Generic server <0.46.0> terminating
+[error] <0.46.0> ** Last message in was {ssl_closed,socket}
+[error] <0.46.0> ** Reason for termination ==
+[error] <0.46.0> ** {function_clause,[{inet,tcp_close,[socket],[{file,"inet.erl"},{line,4578}]},
+[error] <0.46.0>        {osiris_replica,terminate,2,[{file,"src/osiris_replica.erl"},{line,640}]}]}
+[error] <0.46.0>
+[error] <0.46.0>   crasher:
+[error] <0.46.0>     initial call: osiris_replica:init/1
+[error] <0.46.0>     exception error: no function clause matching inet:tcp_close(socket)
+[error] <0.13.0>     supervisor: {local,osiris_server_sup}
+[error] <0.13.0>     errorContext: child_terminated
+[error] <0.13.0>     reason: {function_clause,[{inet,tcp_close,[socket]},{osiris_replica,terminate,2}]}
+[error] <0.13.0>     offender: [{pid,<0.46.0>},
+[error] <0.13.0>                {id,"jobs"},
+"""
+
+
+@pytest.fixture
+def judge(tmp_path, monkeypatch):
+    """Writes a watched log, and returns its new unexpected crashes."""
+    monkeypatch.setattr(broker_logs, "SETTLE_SECONDS", 0)
+    watched, log = broker_logs.BrokerLogs(), tmp_path / "log"
+    watched.watch_file(tmp_path, "b1", log)
+
+    def write(lines):
+        log.write_text("".join(f"{line}\n" for line in lines))
+        return watched.unexpected([])
+
+    return write
+
+
+@pytest.mark.parametrize("length", range(1, len(REPLICA_CLOSES.splitlines()) + 1))
+def test_a_power_cut_at_any_line_of_a_routine_crash_fails_no_lab_test(judge, length):
+    assert judge(REPLICA_CLOSES.splitlines()[:length]) == []
+
+
+@pytest.mark.parametrize("rest", [SERVER.splitlines()[5:9], ["Kernel pid terminated"], ["[info] <0.9.0> stopped"]])
+def test_half_a_crash_is_judged_when_the_log_goes_on(judge, rest):
+    half = SERVER.splitlines()[:4]
+    assert judge(half) == []
+    assert ["on_purpose" in crash.text for crash in judge(half + rest)] == [True]
+
+
+@pytest.mark.parametrize(
+    "last", [SERVER, KILLED, "[error] <0.7.0> Error in process <0.7.0> on node b1 with exit value:\n[error] <0.7.0> x"]
+)
+def test_a_whole_crash_is_judged_although_it_ends_the_log(judge, last):
+    assert len(judge(last.splitlines())) == 1
+
+
+def test_half_a_crash_hides_no_earlier_one(judge):
+    assert ["reason: killed" in crash.text for crash in judge(KILLED.splitlines() + SERVER.splitlines()[:4])] == [True]
