@@ -47,6 +47,7 @@ def _is_cut_short(crash: Crash, last_line: str) -> bool:
     return (
         bool(_NAMED_LATER.match(crash.text))
         and not re.search(r"(?m)^ *(initial call|offender): ", crash.text)
+        and not crash.is_in_plugin
         and "[error]" in last_line
         and last_line.rstrip().endswith(crash.reports[-1][-1] or ">")  # an empty line ends with the process ID
     )

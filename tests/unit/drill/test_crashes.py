@@ -428,7 +428,7 @@ def judge(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("length", range(1, len(REPLICA_CLOSES.splitlines()) + 1))
-def test_a_power_cut_at_any_line_of_a_routine_crash_fails_no_lab_test(judge, length):
+def test_a_power_cut_at_any_line_of_a_replicas_routine_crash_fails_no_lab_test(judge, length):
     assert judge(REPLICA_CLOSES.splitlines()[:length]) == []
 
 
@@ -448,3 +448,8 @@ def test_a_whole_crash_is_judged_although_it_ends_the_log(judge, last):
 
 def test_half_a_crash_hides_no_earlier_one(judge):
     assert ["reason: killed" in crash.text for crash in judge(KILLED.splitlines() + SERVER.splitlines()[:4])] == [True]
+
+
+def test_half_a_crash_in_the_plugin_is_judged_at_once(judge):
+    half = REPLICA_CLOSES.replace("inet.erl", "quorum_status_api.erl").splitlines()[:4]
+    assert [crash.plugin_module for crash in judge(half)] == ["quorum_status_api"]
