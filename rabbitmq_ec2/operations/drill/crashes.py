@@ -56,6 +56,7 @@ ROUTINE = (
     Pattern(r"osiris_replica\b", "inet.tcp_close.*osiris_replica.terminate"),
     # The process that feeds a stream replica ends when that is lost.
     Pattern("osiris_replica_reader", r"badmatch,noconnect\}"),
+    Pattern("osiris_replica_reader", r"badmatch, ?\{error,closed\}\}, ?\[\{osiris_replica_reader,do_sendfile"),
     # A stream's new leader first reads its last segment. Until then, neither it nor a waiting replica stops in time.
     # A drain causes this too, because it holds up to three elections in a row.
     Pattern(r"mfargs, ?\{osiris_(writer|replica),", "shutdown_error reason: killed"),

@@ -453,3 +453,15 @@ def test_half_a_crash_hides_no_earlier_one(judge):
 def test_half_a_crash_in_the_plugin_is_judged_at_once(judge):
     half = REPLICA_CLOSES.replace("inet.erl", "quorum_status_api.erl").splitlines()[:4]
     assert [crash.plugin_module for crash in judge(half)] == ["quorum_status_api"]
+
+
+@pytest.mark.parametrize(("error", "is_routine"), [("closed", True), ("eio", False)])
+def test_the_sender_of_a_stream_may_find_its_socket_closed(error, is_routine):
+    report = [f"{{{{badmatch,{{error,{error}}}}},", " [{osiris_replica_reader,do_sendfile,1,"]
+    assert crashed("osiris_replica_reader:init/1", *report).is_expected() is is_routine
+
+
+@pytest.mark.parametrize(("drill", "is_expected"), [("freeze", True), ("random", True), ("partition-60", False)])
+def test_a_freeze_may_outlast_a_vote(drill, is_expected):
+    crash = crashed("ra_server_proc:init/1", "{timeout,", "  {gen_batch_server,call,", "  [ra_log_meta,")
+    assert crash.is_expected(BY_NAME[drill].expected_crashes) is is_expected
