@@ -122,7 +122,7 @@ HELD_WRITE = (
     Pattern("rabbit_channel", r"badmatch, ?\{timeout, ?\{[^{}]*\}\}\}, ?\[\{rabbit_quorum_queue,start_cluster,"),
 )
 """A replica restarts if its vote takes 30 s to save. A channel ends if the replica that it deletes is killed, or if the
-queue that it declares takes 30 s to save its first command. A frozen node holds a write as stalled storage does."""
+queue that it declares takes 30 s to save its first command."""
 
 
 def efs_drill(name: str, description: str, expected: str, mode: str, count: int, seconds: float = 30) -> Drill:
@@ -232,13 +232,7 @@ DRILLS: Sequence[Drill] = (
         "api-hangs", "the management API of all nodes hangs for 120 s", UNNOTICED, hang_management_api(120), max_gap=2
     ),
     Drill("memory-alarm", "one node over its memory watermark for 30 s", f"publishers wait; {HEALS}", alarm_memory(30)),
-    Drill(
-        "freeze",
-        "a node's processes freeze for 60 s",
-        f"the others serve; {HEALS}",
-        freeze(60),
-        expected_crashes=HELD_WRITE,
-    ),
+    Drill("freeze", "a node's processes freeze for 60 s", f"the others serve; {HEALS}", freeze(60)),
     efs_drill("efs-stall-1", "one node's EFS stalls for 30 s", f"the others serve; {HEALS}", "stall", 1),
     efs_drill("efs-stall-3", "all nodes' EFS stalls for 30 s", HEALS, "stall", 3),
     efs_drill(
@@ -342,7 +336,7 @@ DRILLS: Sequence[Drill] = (
         prepare=retain_backups,
         replaces_cluster=True,
     ),
-    loss_drill("random", "rounds of faults chosen by a seed", NOTHING_LOST, random_rounds, expected_crashes=HELD_WRITE),
+    loss_drill("random", "rounds of faults chosen by a seed", NOTHING_LOST, random_rounds),
 )
 
 BY_NAME = {drill.name: drill for drill in DRILLS}

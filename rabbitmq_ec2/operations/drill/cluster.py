@@ -61,6 +61,8 @@ class WatchedCluster:
         self.addresses_file = directory / "addresses.json"
         """What the clients know: a JSON object, address by node."""
         self.marks: list[Mark] = []
+        self.thaws: list[tuple[str, float]] = []
+        """Each node that resumed after a freeze, and when."""
         self.samples: list[Sample] = []
         self.first_seen: dict[str, float] = {}
         """When each instance was first seen, by instance ID."""

@@ -10,14 +10,18 @@ from pika.exceptions import AMQPError
 
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.operations.clients.deployment import Deployment
-from rabbitmq_ec2.operations.drill.catalog import Drill
+from rabbitmq_ec2.operations.drill.catalog import HELD_WRITE, Drill
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
+from rabbitmq_ec2.operations.drill.crashes import Crash
 from rabbitmq_ec2.operations.drill.faults import Options
 from rabbitmq_ec2.operations.drill.faults.file_system import require_nfs
 from rabbitmq_ec2.operations.drill.result import Result
 from rabbitmq_ec2.operations.drill.traffic import Traffic
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.settings.escapes import printable
+
+THAW_SECONDS = 20
+"""How far a resumed node's crash may be from the thaw. A write that starts later cannot time out so soon."""
 
 BEFORE_LIMIT, AFTER_LIMIT, FLOWING_LIMIT = 180.0, 300.0, 30.0
 """Seconds for a healthy cluster before and after, and for the first confirmations."""
@@ -93,12 +97,20 @@ def _check_logs(cluster: WatchedCluster, result: Result) -> None:
         result.failures.append(f"cannot check the brokers' logs for crashes (needs logs:FilterLogEvents): {error}")
     unwritable = cluster.names[: result.drill.unwritable_nodes]
     checked = [crash for crash in cluster.crashes() if crash.is_in_plugin or crash.broker.split()[0] not in unwritable]
+    checked = [crash for crash in checked if not _is_from_freeze(crash, cluster)]
     if crashes := [crash for crash in checked if not crash.is_expected(result.drill.expected_crashes)]:
         file = cluster.directory / "crashes.log"
         file.write_text("".join(f"{crash.summary}\n{crash.text}\n\n" for crash in crashes))
         result.failures.append(
             f"unexpected crashes: {len(crashes)}, see {file}. First: {printable(crashes[0].summary)}"
         )
+
+
+def _is_from_freeze(crash: Crash, cluster: WatchedCluster) -> bool:
+    """Timers run on while a node is frozen, so a write that was under way times out when it resumes."""
+    node = crash.broker.split()[0]
+    has_just_resumed = any(name == node and abs(crash.at - at) <= THAW_SECONDS for name, at in cluster.thaws)
+    return has_just_resumed and crash.is_expected(HELD_WRITE)
 
 
 def _require_healthy(cluster: WatchedCluster) -> None:

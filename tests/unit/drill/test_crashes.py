@@ -1,7 +1,9 @@
 """Crash reports as RabbitMQ 4.3.6 logs them, shortened, and what they do to a drill and to a lab test."""
 
+import time
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 from botocore.exceptions import ClientError
@@ -11,6 +13,8 @@ from rabbitmq_ec2.operations.drill import run
 from rabbitmq_ec2.operations.drill.catalog import BY_NAME
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.crashes import Crash, Pattern, find_crashes
+from rabbitmq_ec2.operations.drill.faults import Options, random_rounds
+from rabbitmq_ec2.operations.drill.faults.outage import freeze
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab import broker_logs
 from tests.unit.drill.test_report import result
@@ -461,7 +465,32 @@ def test_the_sender_of_a_stream_may_find_its_socket_closed(error, is_routine):
     assert crashed("osiris_replica_reader:init/1", *report).is_expected() is is_routine
 
 
-@pytest.mark.parametrize(("drill", "is_expected"), [("freeze", True), ("random", True), ("partition-60", False)])
-def test_a_freeze_may_outlast_a_vote(drill, is_expected):
+@pytest.mark.parametrize(
+    ("fault", "same_node", "delay", "passes"),
+    [
+        (freeze(0), True, 1, True),
+        (freeze(0), False, 1, False),
+        (freeze(0), True, 60, False),
+        (freeze(0), True, -60, False),
+        (random_rounds.lose_during("freeze", "thaw"), True, 1, True),
+        (random_rounds.lose_during("freeze", "thaw"), False, 1, False),
+        (random_rounds.lose_during("cut", "heal"), True, 1, False),
+    ],
+)
+def test_a_vote_may_time_out_only_as_its_frozen_node_resumes(tmp_path, monkeypatch, fault, same_node, delay, passes):
+    cluster = WatchedCluster(SimpleNamespace(environment=load_environment("local")), tmp_path)
+    cluster.lab = MagicMock()
+    monkeypatch.setattr(random_rounds, "OVERLAP_SECONDS", 0)
+    monkeypatch.setattr(random_rounds, "power_cut", lambda *_: None)
+    fault(cluster, Options(seed=1))
+    struck = cluster.lab.temporary_fault.call_args.args[1]
+    node = next(name for name in cluster.names if name.endswith(struck) is same_node)
+
     crash = crashed("ra_server_proc:init/1", "{timeout,", "  {gen_batch_server,call,", "  [ra_log_meta,")
-    assert crash.is_expected(BY_NAME[drill].expected_crashes) is is_expected
+    crash.broker, crash.at = f"{node} i-1", time.time() + delay
+    monkeypatch.setattr(logs, "read", lambda *_: [])
+    monkeypatch.setattr(cluster, "crashes", lambda: [crash])
+    outcome = result()
+    outcome.drill = BY_NAME["random"]
+    run._check_logs(cluster, outcome)
+    assert (not outcome.failures) is passes

@@ -42,6 +42,7 @@ class NotedCluster:
         self.environment = SimpleNamespace(availability_zones=ZONES, cluster_name="q", ebs=None)
         self.lab = NotedLab()
         self.marked: list[str] = []
+        self.thaws = []
         self.replaced: list[str] = []
         scaling = SimpleNamespace(terminate_instance_in_auto_scaling_group=lambda **_: None)
         self.deployment = SimpleNamespace(aws=SimpleNamespace(autoscaling=scaling))

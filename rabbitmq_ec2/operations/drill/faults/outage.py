@@ -118,6 +118,7 @@ def freeze(seconds: float) -> Fault:
         with cluster.lab.temporary_fault("freeze", node, undo=("thaw", node)):
             cluster.mark(f"{node} frozen")
             time.sleep(seconds)
+        cluster.thaws.append((node, time.time()))
         cluster.mark(f"{node} resumes")
 
     return fault

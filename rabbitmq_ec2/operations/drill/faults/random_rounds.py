@@ -31,6 +31,8 @@ def lose_during(outage: str, undo: str) -> Fault:
             time.sleep(chance.uniform(0, OVERLAP_SECONDS))
             power_cut(cluster, [cluster.names[lost]], options.replace_after)
             time.sleep(chance.uniform(0, OVERLAP_SECONDS))
+        if undo == "thaw":
+            cluster.thaws.append((cluster.names[out], time.time()))
         cluster.mark(f"{undo}: {zone}")
 
     return fault
