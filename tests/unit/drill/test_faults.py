@@ -240,7 +240,9 @@ def test_a_random_run_stops_at_a_round_from_which_the_cluster_does_not_recover(c
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_an_overlapping_power_cut_hits_another_zone_during_the_outage(cluster, seed):
+@pytest.mark.parametrize("order", [list, reversed])
+def test_an_overlapping_power_cut_hits_another_zone_during_the_outage(cluster, seed, order):
+    cluster.environment.availability_zones = list(order(ZONES))
     lose_during("cut", "heal")(cluster, Options(seed=seed))
     cut, power_cut, heal = map(str.split, cluster.lab.told)
     assert (cut[0], power_cut[0], heal) == ("cut", "power-cut", ["heal", cut[1]])

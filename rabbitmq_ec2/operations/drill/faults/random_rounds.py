@@ -25,7 +25,7 @@ def lose_during(outage: str, undo: str) -> Fault:
     def fault(cluster: WatchedCluster, options: Options) -> None:
         chance = random.Random(options.seed)  # noqa: S311 - not for secrets
         out, lost = chance.sample(range(len(cluster.names)), 2)
-        zone = cluster.environment.availability_zones[out]
+        zone = sorted(cluster.environment.availability_zones)[out]  # as the names are
         with cluster.lab.temporary_fault(outage, zone, undo=(undo, zone)):
             cluster.mark(f"{outage}: {zone}")
             time.sleep(chance.uniform(0, OVERLAP_SECONDS))
