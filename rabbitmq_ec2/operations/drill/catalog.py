@@ -124,6 +124,9 @@ HELD_WRITE = (
 """A replica restarts if its vote takes 30 s to save. A channel ends if the replica that it deletes is killed, or if the
 queue that it declares takes 30 s to save its first command."""
 
+RESUMED_NODE = (*HELD_WRITE, Pattern(r"initial call: (ra|rabbit|osiris)_", r"^[^\[(]*\btimeout\b"))
+"""Any wait in RabbitMQ can time out during a freeze. The word must come before any arguments or stack trace."""
+
 
 def efs_drill(name: str, description: str, expected: str, mode: str, count: int, seconds: float = 30) -> Drill:
     """A drill that puts EFS into a failure mode on `count` nodes for `seconds`."""

@@ -10,7 +10,7 @@ from pika.exceptions import AMQPError
 
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.operations.clients.deployment import Deployment
-from rabbitmq_ec2.operations.drill.catalog import HELD_WRITE, Drill
+from rabbitmq_ec2.operations.drill.catalog import RESUMED_NODE, Drill
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.crashes import Crash
 from rabbitmq_ec2.operations.drill.faults import Options
@@ -107,10 +107,10 @@ def _check_logs(cluster: WatchedCluster, result: Result) -> None:
 
 
 def _is_from_freeze(crash: Crash, cluster: WatchedCluster) -> bool:
-    """Timers run on while a node is frozen, so a write that was under way times out when it resumes."""
+    """Timers run on while a node is frozen, so whatever was waiting times out when it resumes."""
     node = crash.broker.split()[0]
     has_just_resumed = any(name == node and abs(crash.at - at) <= THAW_SECONDS for name, at in cluster.thaws)
-    return has_just_resumed and crash.is_expected(HELD_WRITE)
+    return has_just_resumed and crash.is_expected(RESUMED_NODE)
 
 
 def _require_healthy(cluster: WatchedCluster) -> None:

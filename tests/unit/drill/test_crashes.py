@@ -494,3 +494,21 @@ def test_a_vote_may_time_out_only_as_its_frozen_node_resumes(tmp_path, monkeypat
     outcome.drill = BY_NAME["random"]
     run._check_logs(cluster, outcome)
     assert (not outcome.failures) is passes
+
+
+@pytest.mark.parametrize(
+    ("process", "reason", "passes"),
+    [
+        ("ra_server_proc:init/1", ["{maybe_append_first_entry,timeout}"], True),
+        ("rabbit_channel:init/1", ["{{badmatch,", "  {error,timeout}},[]}"], True),
+        ("osiris_replica:init/1", ["{timeout,{gen_server,call,[<0.9.0>,go]}}"], True),
+        ("ra_server_proc:init/1", ["{bad_checksum,7}"], False),
+        ("rabbit_channel:init/1", ["{function_clause,[{rabbit_misc,pget,[{timeout,5000}]}]}"], False),
+        ("quorum_failover:init/1", ["{timeout,{gen_server,call,[rabbit_node_monitor,go]}}"], False),
+    ],
+)
+def test_any_timeout_in_rabbitmq_and_nothing_else_comes_from_a_freeze(process, reason, passes):
+    crash = crashed(process, *reason)
+    crash.broker, crash.at = "node i-1", 100
+    assert run._is_from_freeze(crash, SimpleNamespace(thaws=[("node", 99)])) is passes
+    assert not crash.is_expected(BY_NAME["random"].expected_crashes)
