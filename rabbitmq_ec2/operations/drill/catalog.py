@@ -124,8 +124,11 @@ HELD_WRITE = (
 """A replica restarts if its vote takes 30 s to save. A channel ends if the replica that it deletes is killed, or if the
 queue that it declares takes 30 s to save its first command."""
 
-RESUMED_NODE = (*HELD_WRITE, Pattern(r"initial call: (ra|rabbit|osiris)_", r"^[^\[(]*\btimeout\b"))
-"""Any wait in RabbitMQ can time out during a freeze. The word must come before any arguments or stack trace."""
+RESUMED_NODE = (
+    *HELD_WRITE,
+    Pattern(r"initial call: (aten|osiris|ra|rabbit)_", r"^[^\[(]*(?<!key: )(?<!badkey,)\btimeout\b(?! ?=>)"),
+)
+"""Any wait in RabbitMQ can time out during a freeze. The word does not count in arguments or as the key of a map."""
 
 
 def efs_drill(name: str, description: str, expected: str, mode: str, count: int, seconds: float = 30) -> Drill:

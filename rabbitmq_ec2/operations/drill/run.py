@@ -21,7 +21,7 @@ from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.settings.escapes import printable
 
 THAW_SECONDS = 20
-"""How far a resumed node's crash may be from the thaw. A write that starts later cannot time out so soon."""
+"""How far a resumed node's crash may be from the thaw: less than the 30 s after which a new write would time out."""
 
 BEFORE_LIMIT, AFTER_LIMIT, FLOWING_LIMIT = 180.0, 300.0, 30.0
 """Seconds for a healthy cluster before and after, and for the first confirmations."""
