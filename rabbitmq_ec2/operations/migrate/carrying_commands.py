@@ -130,5 +130,9 @@ def _described(state: State) -> str:
     )
     if state.needed_by:
         summary += f"; still connected to the source: {', '.join(state.needed_by[:10])}"
+    if state.returning:
+        summary += f"; returning to the source: {', '.join(state.returning[:10])}"
+    if state.returning or (state.waiting and not (state.running or state.obstacles)):
+        summary += ". Move the services with `migrate run`, and name intermittent ones with --absent."
 
     return "\n".join([summary, *(f"stopped shovel {shovel.name}" for shovel in state.stopped), *state.obstacles])

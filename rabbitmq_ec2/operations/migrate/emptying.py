@@ -15,6 +15,7 @@ from rabbitmq_ec2.operations.migrate.ledger import Ledger
 from rabbitmq_ec2.operations.migrate.leftovers import SHOVELS, full_queues, last_delay_over, recount
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
 from rabbitmq_ec2.operations.migrate.obstacles import described
+from rabbitmq_ec2.operations.migrate.progress import progress
 from rabbitmq_ec2.operations.migrate.queue_state import LINK_QUEUE
 from rabbitmq_ec2.operations.migrate.shovels import Shovel, Shovels
 from rabbitmq_ec2.operations.migrate.sides import Sides
@@ -34,11 +35,13 @@ class State:
     obstacles: Sequence[str] = ()
     needed_by: Sequence[str] = ()
     """The services that still use the source."""
+    returning: Sequence[str] = ()
+    """The services' queues that have a shovel back to the source."""
 
     @property
     def is_over(self) -> bool:
         """Whether nothing can come any more."""
-        return not (self.waiting or self.needed_by) and datetime.now(UTC) >= self.until
+        return not (self.waiting or self.needed_by or self.returning) and datetime.now(UTC) >= self.until
 
 
 class Emptying:
@@ -95,7 +98,12 @@ class Emptying:
         until = last_delay_over(self._migration, self._ledger) or datetime.now(UTC)
         waiting = {place: source.messages[place] for place in self._places(source) if source.messages[place]}
         shovels = self._shovels.there()
-        return State(shovels, [], waiting, until, needed_by=self._services_on(source) if shovels else [])
+        needed_by = self._services_on(source) if shovels else []
+        return State(shovels, [], waiting, until, needed_by=needed_by, returning=self._returning(shovels))
+
+    def _returning(self, shovels: Sequence[Shovel]) -> list[str]:
+        listed = self._migration.queues()
+        return [shovel.queue for shovel in shovels if shovel.direction == "back" and shovel.place in listed]
 
     def _places(self, source: View) -> set[Place]:
         """The source's queues that must become empty."""
@@ -106,10 +114,20 @@ class Emptying:
     def _services_on(self, source: View) -> list[str]:
         return [name for name, service in self._migration.services.items() if source.of(name, service)]
 
+    def _have_consumers_moved(self, source: View, target: View) -> bool:
+        """Their absence from the source is not enough, because they may be stopped or run only at times."""
+        listed = self._migration.queues()
+        shovels = self._shovels.there()
+        if self._returning(shovels) or any(source.consumers.get(place) for place in listed):
+            return False
+
+        services = self._migration.services.items()
+        is_target_used = any(progress(name, service, source, target).on_target for name, service in services)
+        return is_target_used or not listed or any(shovel.direction == "forward" for shovel in shovels)
+
     def _orphans(self, source: View, target: View) -> set[Place]:
         """Once all consumers have moved, the queues whose messages follow without one, such as parked errors."""
-        listed = self._migration.queues()
-        if any(source.consumers.get(place) for place in listed):
+        if not self._have_consumers_moved(source, target):
             return set()
 
         # A service that polls with basic.get is connected, but has no consumer.

@@ -146,6 +146,10 @@ class Team(ExitStack):
         for side in (self.source, self.target):
             until(lambda side=side: all("messages" in queue for queue in side.api("GET", f"queues/{self.vhost}")))
 
+    def await_consumers(self, side, *queues):
+        """The management API lists a new consumer only with its next statistics. Commands miss it until then."""
+        until(lambda: set(queues) <= {one["queue"]["name"] for one in side.api("GET", f"consumers/{self.vhost}")})
+
     def temporary_objects(self):
         paths = ("policies", "operator-policies", "parameters", "users")
         items = (item for side in (self.source, self.target) for path in paths for item in side.api("GET", path))

@@ -79,6 +79,7 @@ def test_refused_messages_wait_and_status_says_why(team, direction):
     team.publish(origin, "full", range(20, 200))
     large = team.consume(destination, "large")
     full = team.consume(destination, "full")
+    team.await_consumers(destination, "large", "full")
     team.migrate("shovel", "on", "--once", codes=(1,))
 
     time.sleep(10)  # several reconnections, and far more nacks than the default limit of 20
@@ -106,6 +107,7 @@ def test_consumers_return_while_no_command_runs_and_abort_brings_back_the_rest(t
     team.write_sheet(["single", "sole"], shovel_despite_limit=["parked"])
     moved = [team.consume(team.target, queue) for queue in ("single", "sole")]
     team.await_statistics()
+    team.await_consumers(team.target, "single", "sole")
     team.migrate("shovel", "on", "--once", codes=(1,))
     until(lambda: team.state(team.target, "parked").message_count == 5)
 
@@ -177,6 +179,28 @@ def test_a_shovel_back_pauses_for_a_consumer_that_moves_while_no_command_runs(te
         moved.stop()
         assert team.consume(team.source, "work").receive([50]) == [50]
     team.migrate("shovel", "off", "--now")
+
+
+@pytest.mark.drill
+def test_a_scheduled_drain_leaves_a_rollback_alone_until_the_service_moves_again(team):
+    team.declare("nightly")
+    team.write_sheet(["nightly"])
+    team.await_statistics()
+    team.migrate("back", "1", "--absent", "nightly")
+
+    team.publish(team.source, "nightly", range(20))
+    assert "returning to the source: nightly" in team.migrate("shovel", "on", "--once", codes=(1,))
+    team.publish(team.target, "nightly", range(20, 40))
+    returned = team.consume(team.source, "nightly")
+    assert returned.receive(range(40)) == list(range(40))
+    returned.stop()
+
+    until(lambda: not team.source.api("GET", f"consumers/{team.vhost}"))
+    team.publish(team.source, "nightly", range(40, 60))
+    team.migrate("run", "--absent", "nightly")
+    team.migrate("shovel", "on")
+    assert team.consume(team.target, "nightly").receive(range(40, 60)) == list(range(40, 60))
+    assert team.temporary_objects() == []
 
 
 @pytest.mark.drill

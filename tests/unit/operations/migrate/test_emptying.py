@@ -53,7 +53,41 @@ def test_a_work_queue_with_a_ttl_moves_but_a_delay_queue_and_a_relayed_queue_do_
     for side in (pair.source, pair.target):
         side.holds(*(queue(name, 5, arguments=EXPIRING) for name in ("q", "later")), queue("errors"), queue("relayed"))
     pair.source.lists["consumers"] = [consumer("relayed", "none")]
+    pair.follow(unconsumed={("/", "q"): "forward"})
     Emptying(pair.migration, pair.sides).look_after()
+    assert pair.shovels() == ["forward errors", "forward q"]
+
+
+@pytest.mark.parametrize("backlog", [0, 5])
+def test_a_rollback_lasts_while_its_consumers_are_away_and_ends_when_they_move(backlog):
+    pair = FakePair()
+    pair.source.holds(queue("q", backlog), queue("errors"))
+    pair.target.holds(queue("q"), queue("errors"))
+    pair.target.lists["connections"] = [{"name": "app", "user": "app", "vhost": "/"}]
+    pair.follow(unconsumed={("/", "q"): "back"})
+    emptying = Emptying(pair.migration, pair.sides)
+
+    assert emptying.look_after().returning == ["q"]
+    assert not emptying.end().is_over
+    assert pair.shovels() == ["back q"]
+
+    pair.target.serves("q")
+    emptying.look_after()
+    assert not emptying.look_after().returning
+    assert pair.shovels() == ["forward errors", "forward q"]
+
+
+def test_stopped_consumers_keep_their_backlog_until_a_service_has_moved():
+    pair = FakePair()
+    pair.target.holds(queue("q"), queue("errors"), queue("native"))
+    pair.target.lists["consumers"] = [consumer("native")]
+    pair.source.holds(queue("q", 5), queue("errors", 5))
+    emptying = Emptying(pair.migration, pair.sides)
+    assert not emptying.look_after().is_over
+    assert pair.shovels() == []
+
+    pair.target.lists["connections"] = [{"name": "app", "user": "app", "vhost": "/"}]
+    emptying.look_after()
     assert pair.shovels() == ["forward errors", "forward q"]
 
 
