@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.directions import Intent, delay_queues, queues_of
 from rabbitmq_ec2.operations.migrate.following import Follower
-from rabbitmq_ec2.operations.migrate.ledger import Ledger
+from rabbitmq_ec2.operations.migrate.ledger import ARRIVED, Ledger
 from rabbitmq_ec2.operations.migrate.leftovers import SHOVELS, full_queues, last_delay_over, recount
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
 from rabbitmq_ec2.operations.migrate.obstacles import described
@@ -117,13 +117,12 @@ class Emptying:
     def _have_consumers_moved(self, source: View, target: View) -> bool:
         """Their absence from the source is not enough, because they may be stopped or run only at times."""
         listed = self._migration.queues()
-        shovels = self._shovels.there()
-        if self._returning(shovels) or any(source.consumers.get(place) for place in listed):
+        if self._returning(self._shovels.there()) or any(source.consumers.get(place) for place in listed):
             return False
 
         services = self._migration.services.items()
-        is_target_used = any(progress(name, service, source, target).on_target for name, service in services)
-        return is_target_used or not listed or any(shovel.direction == "forward" for shovel in shovels)
+        has_one_moved = any(one.consumes and progress(name, one, source, target).on_target for name, one in services)
+        return has_one_moved or ARRIVED in self._ledger.read()
 
     def _orphans(self, source: View, target: View) -> set[Place]:
         """Once all consumers have moved, the queues whose messages follow without one, such as parked errors."""

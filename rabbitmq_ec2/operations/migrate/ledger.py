@@ -1,7 +1,7 @@
 """What a later call has to know: it stands on the target cluster, so that any machine can go on after a crash.
 
-A global parameter holds it: times, and the waves that have moved. Where the services are is never read from here,
-but from the clusters.
+A global parameter holds it: times, and the waves that have moved. Where a connected service is comes from the
+clusters, never from here.
 """
 
 from datetime import UTC, datetime
@@ -11,6 +11,7 @@ from rabbitmq_ec2.operations.migrate.sides import Side, remove
 
 _PATH = "global-parameters/migration"
 WAVE = "battery {}"  # the entry of a wave that has moved, under its released name
+ARRIVED = "arrived"  # from the end of `run` until a rollback begins
 
 
 class Ledger:

@@ -20,7 +20,7 @@ from rabbitmq_ec2.operations.migrate.delivery_limits import REMEDY, fixed_limit_
 from rabbitmq_ec2.operations.migrate.emptying import Emptying
 from rabbitmq_ec2.operations.migrate.federation import Federation, demand_plugin
 from rabbitmq_ec2.operations.migrate.following import Follower
-from rabbitmq_ec2.operations.migrate.ledger import WAVE, Ledger
+from rabbitmq_ec2.operations.migrate.ledger import ARRIVED, WAVE, Ledger
 from rabbitmq_ec2.operations.migrate.leftovers import kept_streams, leftovers
 from rabbitmq_ec2.operations.migrate.live import Screen
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
@@ -101,6 +101,7 @@ def back(  # `battery` is the released name
     if not chosen:
         raise OperationError(f"there is no wave {battery}", "`migrate plan` has their numbers.", ExitCode.BAD_INPUT)
 
+    patiently(partial(Ledger(sides.target).strike, ARRIVED))
     _return(migration, sides, chosen, _known(migration, absent), awaits_backlog=True)
     _note(kept_streams(migration, sides.target))
     console.print(
@@ -117,6 +118,7 @@ def abort(sheet: Sheet = SHEET, absent: Absent = None) -> None:
     migration, sides = open_sheet(sheet)
     absent = _known(migration, absent)
     plan = current_plan(migration, sides)
+    patiently(partial(Ledger(sides.target).strike, ARRIVED))
 
     # One queue's backlog must not keep the other waves' services on the target.
     while moved := _not_on_source(sides, plan, absent):
@@ -181,6 +183,7 @@ def _follow_last_time(migration: Migration, sides: Sides, absent: list[str]) -> 
     outcome = Follower(migration, sides).follow(source, target, forward_intent(migration, absent))
     _note(described(outcome.obstacles))
     Emptying(migration, sides).start_waiting(source)
+    Ledger(sides.target).note(ARRIVED)
 
 
 def _not_on_source(sides: Sides, plan: Sequence[Wave], absent: list[str]) -> list[Wave]:

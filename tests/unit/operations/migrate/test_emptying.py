@@ -5,9 +5,12 @@ import time
 import pytest
 
 from rabbitmq_ec2.operations.errors import OperationError
+from rabbitmq_ec2.operations.migrate import wave_commands
 from rabbitmq_ec2.operations.migrate.emptying import Emptying
 from rabbitmq_ec2.operations.migrate.federation import Federation
+from rabbitmq_ec2.operations.migrate.ledger import ARRIVED, Ledger
 from rabbitmq_ec2.operations.migrate.leftovers import full_queues
+from rabbitmq_ec2.operations.migrate.migration_file import Service
 from rabbitmq_ec2.operations.migrate.returning import return_all
 from rabbitmq_ec2.operations.migrate.view import look
 from tests.unit.operations.migrate.fake_pair import FakePair
@@ -53,7 +56,7 @@ def test_a_work_queue_with_a_ttl_moves_but_a_delay_queue_and_a_relayed_queue_do_
     for side in (pair.source, pair.target):
         side.holds(*(queue(name, 5, arguments=EXPIRING) for name in ("q", "later")), queue("errors"), queue("relayed"))
     pair.source.lists["consumers"] = [consumer("relayed", "none")]
-    pair.follow(unconsumed={("/", "q"): "forward"})
+    Ledger(pair.sides.target).note(ARRIVED)
     Emptying(pair.migration, pair.sides).look_after()
     assert pair.shovels() == ["forward errors", "forward q"]
 
@@ -77,11 +80,13 @@ def test_a_rollback_lasts_while_its_consumers_are_away_and_ends_when_they_move(b
     assert pair.shovels() == ["forward errors", "forward q"]
 
 
-def test_stopped_consumers_keep_their_backlog_until_a_service_has_moved():
+def test_stopped_consumers_keep_their_backlog_until_a_consuming_service_has_moved():
     pair = FakePair()
     pair.target.holds(queue("q"), queue("errors"), queue("native"))
     pair.target.lists["consumers"] = [consumer("native")]
+    pair.target.lists["connections"] = [{"name": "cron", "user": "cron", "vhost": "/"}]
     pair.source.holds(queue("q", 5), queue("errors", 5))
+    pair.migration.services["cron"] = Service(owner="team", publishes=("orders",))
     emptying = Emptying(pair.migration, pair.sides)
     assert not emptying.look_after().is_over
     assert pair.shovels() == []
@@ -89,6 +94,25 @@ def test_stopped_consumers_keep_their_backlog_until_a_service_has_moved():
     pair.target.lists["connections"] = [{"name": "app", "user": "app", "vhost": "/"}]
     emptying.look_after()
     assert pair.shovels() == ["forward errors", "forward q"]
+
+
+def test_intermittent_services_count_as_moved_from_a_complete_run_until_a_rollback(monkeypatch):
+    pair = FakePair()
+    for side in (pair.source, pair.target):
+        side.holds(queue("q", type="stream"), queue("errors"))
+    monkeypatch.setattr(wave_commands, "open_sheet", lambda _: (pair.migration, pair.sides))
+    emptying = Emptying(pair.migration, pair.sides)
+
+    wave_commands.run(absent=["app"])
+    emptying.look_after()
+    assert pair.shovels() == ["forward errors"]
+
+    pair.target.holds(queue("q", type="stream"), queue("new", 3))
+    with pytest.raises(OperationError, match="not complete"):
+        wave_commands.abort(absent=["app"])
+    pair.target.holds(queue("q", type="stream"), queue("errors"))
+    emptying.look_after()
+    assert pair.shovels() == []
 
 
 def test_shovels_stay_for_a_service_on_the_source_but_not_for_a_stream():
