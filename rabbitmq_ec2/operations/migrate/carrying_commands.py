@@ -132,7 +132,7 @@ def _described(state: State) -> str:
         summary += f"; still connected to the source: {', '.join(state.needed_by[:10])}"
     if state.returning:
         summary += f"; returning to the source: {', '.join(state.returning[:10])}"
-    if state.returning or (state.waiting and not (state.running or state.obstacles)):
+    if state.returning or (state.waiting and state.is_early):
         summary += ". Move the services with `migrate run`, and name intermittent ones with --absent."
 
     return "\n".join([summary, *(f"stopped shovel {shovel.name}" for shovel in state.stopped), *state.obstacles])

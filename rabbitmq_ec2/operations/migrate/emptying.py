@@ -15,7 +15,6 @@ from rabbitmq_ec2.operations.migrate.ledger import ARRIVED, Ledger
 from rabbitmq_ec2.operations.migrate.leftovers import SHOVELS, full_queues, last_delay_over, recount
 from rabbitmq_ec2.operations.migrate.migration_file import Migration
 from rabbitmq_ec2.operations.migrate.obstacles import described
-from rabbitmq_ec2.operations.migrate.progress import progress
 from rabbitmq_ec2.operations.migrate.queue_state import LINK_QUEUE
 from rabbitmq_ec2.operations.migrate.shovels import Shovel, Shovels
 from rabbitmq_ec2.operations.migrate.sides import Sides
@@ -37,6 +36,8 @@ class State:
     """The services that still use the source."""
     returning: Sequence[str] = ()
     """The services' queues that have a shovel back to the source."""
+    is_early: bool = False
+    """The consumers are not known to have moved, so queues without one get no shovel."""
 
     @property
     def is_over(self) -> bool:
@@ -55,13 +56,14 @@ class Emptying:
     def look_after(self) -> State:
         """Start what may run, and end what competes with an application. Can be repeated by anybody at any time."""
         source, target = look(self._sides.source), look(self._sides.target)
-        intent = Intent(unconsumed=dict.fromkeys(self._orphans(source, target), "forward"))
+        is_early = not self._have_consumers_moved(source, target)
+        intent = Intent(unconsumed=dict.fromkeys(() if is_early else self._orphans(source, target), "forward"))
         outcome = self._follower.follow(source, target, intent)
         self.start_waiting(source)
 
         state = self._state(source)
         obstacles = {shovel: one for shovel, one in outcome.obstacles.items() if shovel.place in state.waiting}
-        return replace(state, stopped=outcome.stopped, obstacles=described(obstacles))
+        return replace(state, stopped=outcome.stopped, obstacles=described(obstacles), is_early=is_early)
 
     def start_waiting(self, source: View) -> None:
         """Record when the wait for delayed messages began. It begins again while a service can publish more."""
@@ -119,16 +121,10 @@ class Emptying:
         listed = self._migration.queues()
         if self._returning(self._shovels.there()) or any(source.consumers.get(place) for place in listed):
             return False
-
-        services = self._migration.services.items()
-        has_one_moved = any(one.consumes and progress(name, one, source, target).on_target for name, one in services)
-        return has_one_moved or ARRIVED in self._ledger.read()
+        return any(target.consumers.get(place) for place in listed) or ARRIVED in self._ledger.read()
 
     def _orphans(self, source: View, target: View) -> set[Place]:
         """Once all consumers have moved, the queues whose messages follow without one, such as parked errors."""
-        if not self._have_consumers_moved(source, target):
-            return set()
-
         # A service that polls with basic.get is connected, but has no consumer.
         polled = queues_of(self._migration, self._services_on(source))
         return self._places(source).difference(polled, delay_queues(self._migration, source, target, of=source))

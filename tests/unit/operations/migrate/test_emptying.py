@@ -10,7 +10,6 @@ from rabbitmq_ec2.operations.migrate.emptying import Emptying
 from rabbitmq_ec2.operations.migrate.federation import Federation
 from rabbitmq_ec2.operations.migrate.ledger import ARRIVED, Ledger
 from rabbitmq_ec2.operations.migrate.leftovers import full_queues
-from rabbitmq_ec2.operations.migrate.migration_file import Service
 from rabbitmq_ec2.operations.migrate.returning import return_all
 from rabbitmq_ec2.operations.migrate.view import look
 from tests.unit.operations.migrate.fake_pair import FakePair
@@ -66,7 +65,7 @@ def test_a_rollback_lasts_while_its_consumers_are_away_and_ends_when_they_move(b
     pair = FakePair()
     pair.source.holds(queue("q", backlog), queue("errors"))
     pair.target.holds(queue("q"), queue("errors"))
-    pair.target.lists["connections"] = [{"name": "app", "user": "app", "vhost": "/"}]
+    Ledger(pair.sides.target).note(ARRIVED)
     pair.follow(unconsumed={("/", "q"): "back"})
     emptying = Emptying(pair.migration, pair.sides)
 
@@ -80,19 +79,19 @@ def test_a_rollback_lasts_while_its_consumers_are_away_and_ends_when_they_move(b
     assert pair.shovels() == ["forward errors", "forward q"]
 
 
-def test_stopped_consumers_keep_their_backlog_until_a_consuming_service_has_moved():
+def test_stopped_consumers_keep_their_backlog_until_a_consumer_has_moved():
     pair = FakePair()
     pair.target.holds(queue("q"), queue("errors"), queue("native"))
     pair.target.lists["consumers"] = [consumer("native")]
-    pair.target.lists["connections"] = [{"name": "cron", "user": "cron", "vhost": "/"}]
-    pair.source.holds(queue("q", 5), queue("errors", 5))
-    pair.migration.services["cron"] = Service(owner="team", publishes=("orders",))
-    emptying = Emptying(pair.migration, pair.sides)
-    assert not emptying.look_after().is_over
-    assert pair.shovels() == []
-
     pair.target.lists["connections"] = [{"name": "app", "user": "app", "vhost": "/"}]
-    emptying.look_after()
+    pair.source.holds(queue("q", 5), queue("errors", 5))
+    emptying = Emptying(pair.migration, pair.sides)
+    state = emptying.look_after()
+    assert (pair.shovels(), state.is_over) == ([], False)
+    assert state.is_early
+
+    pair.target.serves("q")
+    assert not emptying.look_after().is_early
     assert pair.shovels() == ["forward errors", "forward q"]
 
 
