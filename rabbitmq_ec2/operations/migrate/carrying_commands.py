@@ -133,6 +133,6 @@ def _described(state: State) -> str:
     if state.returning:
         summary += f"; returning to the source: {', '.join(state.returning[:10])}"
     if state.returning or (state.waiting and state.is_early):
-        summary += ". Move the services with `migrate run`, and name intermittent ones with --absent."
+        summary += ". Move the services with `migrate run`. Use --absent for one that polls or connects occasionally."
 
     return "\n".join([summary, *(f"stopped shovel {shovel.name}" for shovel in state.stopped), *state.obstacles])
