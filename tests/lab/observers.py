@@ -133,6 +133,7 @@ class Publisher(_Observer):
         number = next(numbers)
         while not self._stop.is_set():
             for address in [one for found in self._addresses.values() for one in found if serves(one)]:
+                first = number
                 with (
                     contextlib.suppress(pika.exceptions.AMQPError, OSError),
                     connected(address, self._credentials) as channel,
@@ -146,6 +147,8 @@ class Publisher(_Observer):
                 if self._stop.is_set():
                     return
                 self.account.reconnects += 1
+                if number > first:
+                    break  # The other addresses are as old as this connection, and their instances may be gone.
             time.sleep(0.1)
 
     def lost(self, consume: Callable[[str, int], Sequence[int]]) -> set[int]:
