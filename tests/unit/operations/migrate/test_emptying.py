@@ -1,6 +1,7 @@
 """What still waits on a cluster is seen, is not used up by looking, and comes back when services do."""
 
 import time
+from unittest.mock import Mock
 
 import pytest
 
@@ -112,6 +113,19 @@ def test_intermittent_services_count_as_moved_from_a_complete_run_until_a_rollba
     pair.target.holds(queue("q", type="stream"), queue("errors"))
     emptying.look_after()
     assert pair.shovels() == []
+
+
+def test_an_interrupted_rollback_of_one_wave_already_stops_the_drain(monkeypatch):
+    pair = FakePair()
+    monkeypatch.setattr(wave_commands, "open_sheet", lambda _: (pair.migration, pair.sides))
+    wave_commands.run(absent=["app"])
+    emptying = Emptying(pair.migration, pair.sides)
+    assert not emptying.look_after().is_early
+
+    monkeypatch.setattr(wave_commands.Move, "watch", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        wave_commands.back(1, absent=["app"])
+    assert emptying.look_after().is_early
 
 
 def test_shovels_stay_for_a_service_on_the_source_but_not_for_a_stream():
