@@ -51,6 +51,7 @@ ACCEPTED = {
     "4caf491": set(),
     "ad50375": set(),
     "111420d1": set(),
+    "61ab2d42": set(),
 }
 
 

@@ -50,7 +50,7 @@ def deploy(
     if allow_downgrade_from is not None and not VERSION.fullmatch(allow_downgrade_from):
         raise OperationError(
             f"--allow-downgrade-from: {allow_downgrade_from!r} is not a version of rabbitmq-ec2",
-            "Copy the deployed version from the refusal, such as 0.9.20270104093000+g1a2b3c4.",
+            "Copy the deployed version from the refusal, such as 0.10.20270104093000+g1a2b3c4.",
             ExitCode.BAD_INPUT,
         )
     environment = load_environment(env)
