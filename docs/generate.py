@@ -11,7 +11,7 @@ import griffe
 
 from docs import construct_types, public_api
 from rabbitmq_ec2 import cli, installation
-from rabbitmq_ec2.operations.migrate.migration_file import Migration
+from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.settings.environment import Environment
 
 DIRECTORY = Path(__file__).parent / "reference"

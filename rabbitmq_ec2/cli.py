@@ -54,7 +54,9 @@ GROUPS = {
         "dead-letters": Command(
             "operations.dead_letters.commands:dead_letter_commands", "Inspect, replay or delete dead letters."
         ),
-        "migrate": Command("operations.migrate.commands:migrate_commands", "Migrate services from another cluster."),
+        "migrate": Command(
+            "operations.migrate.cli.commands:migrate_commands", "Migrate services from another cluster."
+        ),
     },
     "Test": {
         "verify": Command("operations.verify.command:verify", "Run the acceptance test against a deployed cluster."),

@@ -1,5 +1,5 @@
-%% Keeps a migration's shovels from doing harm while no command watches them (operations/migrate/shovels.py). It only
-%% stops and restarts their processes, and never changes their stored definitions.
+%% Keeps a migration's shovels from doing harm while no command watches them (operations/migrate/shovel/shovels.py).
+%% It only stops and restarts their processes, and never changes their stored definitions.
 %%
 %% A forward shovel pauses while the queue that it fills has no consumer. Its consumers may be back on the source, where it
 %% would take their messages, lock out an exclusive consumer, and stay the single active one. A back shovel pauses while

@@ -8,13 +8,17 @@ from rabbitmq_ec2.cluster import limits
 from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.operations.draft_teams.export import Export
 from rabbitmq_ec2.operations.draft_teams.validation import as_environment, problems
-from rabbitmq_ec2.operations.migrate.delivery_limits import POLICY as LIFTED_LIMIT
-from rabbitmq_ec2.operations.migrate.exact_copies import obstacle
-from rabbitmq_ec2.operations.migrate.policy_changes import CLUSTER_DEFAULTS, cluster_policies, policy_changes
-from rabbitmq_ec2.operations.migrate.policy_matching import CLASSIC, QUORUM, STREAM, Policy, kind_of
-from rabbitmq_ec2.operations.migrate.policy_translation import TO_QUORUM, Translation, is_ours
-from rabbitmq_ec2.operations.migrate.sides import PREFIX
-from rabbitmq_ec2.operations.migrate.topology import is_copied, quorum_arguments
+from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import POLICY as LIFTED_LIMIT
+from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX
+from rabbitmq_ec2.operations.migrate.definitions.exact_copies import obstacle
+from rabbitmq_ec2.operations.migrate.definitions.policy_changes import (
+    CLUSTER_DEFAULTS,
+    cluster_policies,
+    policy_changes,
+)
+from rabbitmq_ec2.operations.migrate.definitions.policy_matching import CLASSIC, QUORUM, STREAM, Policy, kind_of
+from rabbitmq_ec2.operations.migrate.definitions.policy_translation import TO_QUORUM, Translation, is_ours
+from rabbitmq_ec2.operations.migrate.definitions.topology import is_copied, quorum_arguments
 from rabbitmq_ec2.settings.live_settings import declarations
 from rabbitmq_ec2.settings.rules.teams import RESERVED_POLICIES, RESERVED_RESOURCES
 

@@ -6,8 +6,9 @@ from pika.exceptions import NackError
 from rabbitmq_ec2.operations.draft_teams.draft import Draft
 from rabbitmq_ec2.operations.draft_teams.export import parse_export
 from rabbitmq_ec2.operations.errors import OperationError
-from rabbitmq_ec2.operations.migrate import federation, topology
-from rabbitmq_ec2.operations.migrate.link_queues import LinkQueues
+from rabbitmq_ec2.operations.migrate.definitions import topology
+from rabbitmq_ec2.operations.migrate.federate import federation
+from rabbitmq_ec2.operations.migrate.federate.link_queues import LinkQueues
 from tests.lab.apart.brokers import broker_image, plain_brokers, quoted
 from tests.lab.apart.migrating import HASH, Migrating, declare, publish, target_broker, until
 from tests.lab.apart.test_team_limits import deploy

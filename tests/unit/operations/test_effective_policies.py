@@ -16,9 +16,10 @@ from rabbitmq_ec2.cluster import limits
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.operations.draft_teams import command
 from rabbitmq_ec2.operations.draft_teams.validation import as_environment
-from rabbitmq_ec2.operations.migrate import commands, policy_matching
-from rabbitmq_ec2.operations.migrate.sides import Sides
-from rabbitmq_ec2.operations.migrate.topology import compare
+from rabbitmq_ec2.operations.migrate.cli import commands
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
+from rabbitmq_ec2.operations.migrate.definitions import policy_matching
+from rabbitmq_ec2.operations.migrate.definitions.topology import compare
 from rabbitmq_ec2.settings.live_settings import declarations
 from tests.unit.operations import policy_oracle as oracle
 from tests.unit.operations.migrate.fake_side import FakeApi

@@ -19,11 +19,11 @@ from rabbitmq_ec2.operations import cli
 from rabbitmq_ec2.operations.dead_letters import commands as dead_letters
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.logs import Line
-from rabbitmq_ec2.operations.migrate import plan_report
-from rabbitmq_ec2.operations.migrate.live import Screen
-from rabbitmq_ec2.operations.migrate.migration_file import Service
-from rabbitmq_ec2.operations.migrate.run import Moment
-from rabbitmq_ec2.operations.migrate.waves import Wave
+from rabbitmq_ec2.operations.migrate.file.model import Service
+from rabbitmq_ec2.operations.migrate.plan import report as plan_report
+from rabbitmq_ec2.operations.migrate.plan.waves import Wave
+from rabbitmq_ec2.operations.migrate.procedure.run import Moment
+from rabbitmq_ec2.operations.migrate.procedure.screen import Screen
 from rabbitmq_ec2.operations.preflight import screen as preflight_screen
 from rabbitmq_ec2.operations.preflight.finding import fault
 from rabbitmq_ec2.operations.status.screen import node_table, status_screen

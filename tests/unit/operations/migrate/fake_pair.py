@@ -4,13 +4,13 @@ from typing import Any
 from urllib.parse import unquote
 
 from rabbitmq_ec2.cluster.loopback import Answer
-from rabbitmq_ec2.operations.migrate.directions import Intent
-from rabbitmq_ec2.operations.migrate.following import Follower
-from rabbitmq_ec2.operations.migrate.migration_file import Cluster, Migration, Service
-from rabbitmq_ec2.operations.migrate.obstacles import described
-from rabbitmq_ec2.operations.migrate.shovels import PLUGIN, Shovels
-from rabbitmq_ec2.operations.migrate.sides import Sides
-from rabbitmq_ec2.operations.migrate.view import look
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
+from rabbitmq_ec2.operations.migrate.clusters.view import look
+from rabbitmq_ec2.operations.migrate.file.model import Cluster, Migration, Service
+from rabbitmq_ec2.operations.migrate.shovel.directions import Intent
+from rabbitmq_ec2.operations.migrate.shovel.following import Follower
+from rabbitmq_ec2.operations.migrate.shovel.shovels import PLUGIN, Shovels
+from rabbitmq_ec2.operations.migrate.shovel.waiting_reasons import described
 from tests.unit.operations.migrate.fake_side import FakeApi, consumer, queue
 
 

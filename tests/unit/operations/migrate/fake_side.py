@@ -6,7 +6,7 @@ from urllib.parse import unquote
 
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.loopback import Answer
-from rabbitmq_ec2.operations.migrate.sides import Side
+from rabbitmq_ec2.operations.migrate.clusters.sides import Side
 
 
 class FakeApi:

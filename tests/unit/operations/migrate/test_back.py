@@ -2,10 +2,10 @@
 
 from types import SimpleNamespace
 
-from rabbitmq_ec2.operations.migrate import run
-from rabbitmq_ec2.operations.migrate.federation import Federation
-from rabbitmq_ec2.operations.migrate.migration_file import Service
-from rabbitmq_ec2.operations.migrate.waves import Wave
+from rabbitmq_ec2.operations.migrate.federate.federation import Federation
+from rabbitmq_ec2.operations.migrate.file.model import Service
+from rabbitmq_ec2.operations.migrate.plan.waves import Wave
+from rabbitmq_ec2.operations.migrate.procedure import run
 from tests.unit.operations.migrate.fake_pair import FakePair
 from tests.unit.operations.migrate.fake_side import queue
 

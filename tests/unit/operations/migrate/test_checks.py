@@ -8,10 +8,10 @@ import pytest
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.limits import operator_policies
 from rabbitmq_ec2.cluster.migration_plugins import PLUGINS
-from rabbitmq_ec2.operations.migrate.case import Finding, read_case
-from rabbitmq_ec2.operations.migrate.checks import CHECKS
-from rabbitmq_ec2.operations.migrate.migration_file import Cluster, Migration, Service
-from rabbitmq_ec2.operations.migrate.sides import Sides
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
+from rabbitmq_ec2.operations.migrate.file.model import Cluster, Migration, Service
+from rabbitmq_ec2.operations.migrate.preflight.checks import CHECKS
+from rabbitmq_ec2.operations.migrate.preflight.facts import Finding, read_case
 from tests.unit.operations.migrate.fake_side import FakeApi, queue
 
 Change = Callable[["World"], None]

@@ -4,7 +4,7 @@ import pytest
 from typer.testing import CliRunner
 
 from rabbitmq_ec2.cli import app
-from rabbitmq_ec2.operations.migrate import commands
+from rabbitmq_ec2.operations.migrate.cli import commands
 from rabbitmq_ec2.settings.findings import Finding
 
 

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from rabbitmq_ec2.operations.migrate.draft import Draft
-from rabbitmq_ec2.operations.migrate.migration_file import load_migration
+from rabbitmq_ec2.operations.migrate.file.model import load_migration
+from rabbitmq_ec2.operations.migrate.plan.draft import Draft
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
 from tests.unit.operations.migrate.fake_side import FakeApi, consumer, queue
 

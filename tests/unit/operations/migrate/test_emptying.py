@@ -6,13 +6,13 @@ from unittest.mock import Mock
 import pytest
 
 from rabbitmq_ec2.operations.errors import OperationError
-from rabbitmq_ec2.operations.migrate import wave_commands
-from rabbitmq_ec2.operations.migrate.emptying import Emptying
-from rabbitmq_ec2.operations.migrate.federation import Federation
-from rabbitmq_ec2.operations.migrate.ledger import ARRIVED, Ledger
-from rabbitmq_ec2.operations.migrate.leftovers import full_queues
-from rabbitmq_ec2.operations.migrate.returning import return_all
-from rabbitmq_ec2.operations.migrate.view import look
+from rabbitmq_ec2.operations.migrate.cli import wave_commands
+from rabbitmq_ec2.operations.migrate.clusters.stored_state import ARRIVED, Ledger
+from rabbitmq_ec2.operations.migrate.clusters.view import look
+from rabbitmq_ec2.operations.migrate.federate.federation import Federation
+from rabbitmq_ec2.operations.migrate.procedure.abort import return_all
+from rabbitmq_ec2.operations.migrate.procedure.drain import Emptying
+from rabbitmq_ec2.operations.migrate.procedure.leftovers import full_queues
 from tests.unit.operations.migrate.fake_pair import FakePair
 from tests.unit.operations.migrate.fake_side import FakeApi, consumer, queue
 

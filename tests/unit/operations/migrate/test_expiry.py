@@ -2,9 +2,9 @@
 
 import pytest
 
-from rabbitmq_ec2.operations.migrate.expiry import expired_queues
-from rabbitmq_ec2.operations.migrate.migration_file import Service
-from rabbitmq_ec2.operations.migrate.view import look
+from rabbitmq_ec2.operations.migrate.clusters.view import look
+from rabbitmq_ec2.operations.migrate.file.model import Service
+from rabbitmq_ec2.operations.migrate.shovel.expiry import expired_queues
 from tests.unit.operations.migrate.fake_pair import FakePair
 from tests.unit.operations.migrate.fake_side import queue
 

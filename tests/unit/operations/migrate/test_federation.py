@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from rabbitmq_ec2.operations.errors import OperationError
-from rabbitmq_ec2.operations.migrate import federation, link_queues
-from rabbitmq_ec2.operations.migrate.federation import PLUGIN, PLUGIN_TYPE, Federation
-from rabbitmq_ec2.operations.migrate.migration_file import Cluster, Migration, Service
-from rabbitmq_ec2.operations.migrate.sides import Sides, remove
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides, remove
+from rabbitmq_ec2.operations.migrate.federate import federation, link_queues
+from rabbitmq_ec2.operations.migrate.federate.federation import PLUGIN, PLUGIN_TYPE, Federation
+from rabbitmq_ec2.operations.migrate.file.model import Cluster, Migration, Service
 from tests.unit.operations.migrate.fake_side import FakeApi, consumer
 
 QUEUE = "federation: orders -> new"

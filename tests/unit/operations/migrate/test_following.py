@@ -4,13 +4,13 @@ import time
 
 import pytest
 
-from rabbitmq_ec2.operations.migrate import following
-from rabbitmq_ec2.operations.migrate.delivery_limits import LIFTED
-from rabbitmq_ec2.operations.migrate.early_publishers import EarlyPublishers
-from rabbitmq_ec2.operations.migrate.leftovers import lifted_limits
-from rabbitmq_ec2.operations.migrate.migration_file import Service
-from rabbitmq_ec2.operations.migrate.shovels import PAUSES
-from rabbitmq_ec2.operations.migrate.view import look
+from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import LIFTED
+from rabbitmq_ec2.operations.migrate.clusters.view import look
+from rabbitmq_ec2.operations.migrate.file.model import Service
+from rabbitmq_ec2.operations.migrate.procedure.leftovers import lifted_limits
+from rabbitmq_ec2.operations.migrate.shovel import following
+from rabbitmq_ec2.operations.migrate.shovel.early_publishers import EarlyPublishers
+from rabbitmq_ec2.operations.migrate.shovel.shovels import PAUSES
 from tests.unit.operations.migrate.fake_pair import FakePair
 from tests.unit.operations.migrate.fake_side import consumer, queue
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rabbitmq_ec2.operations.migrate.harmful_copies import harmful_copies
+from rabbitmq_ec2.operations.migrate.federate.excluded_exchanges import harmful_copies
 from tests.unit.operations.migrate.fake_side import queue
 from tests.unit.operations.migrate.test_checks import World
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from rabbitmq_ec2.operations.migrate.migration_file import load_migration, schema_text, stem
+from rabbitmq_ec2.operations.migrate.file.model import load_migration, schema_text, stem
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
 
 SIDE = "{management: 'http://HOST:15672', amqp: 'amqp://HOST:5672', user: admin, password_file: pw}"

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
-from rabbitmq_ec2.operations.migrate.plugins import disable, temporary
+from rabbitmq_ec2.operations.migrate.clusters.plugins import disable, temporary
 from tests.unit.operations.migrate.fake_side import FakeApi
 from tests.unit.settings.environment_files import load
 

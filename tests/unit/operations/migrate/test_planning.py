@@ -2,8 +2,8 @@
 
 import pytest
 
-from rabbitmq_ec2.operations.migrate.ledger import Ledger
-from rabbitmq_ec2.operations.migrate.planning import current_plan, keep_plan
+from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger
+from rabbitmq_ec2.operations.migrate.plan.numbering import current_plan, keep_plan
 from tests.unit.operations.migrate.fake_side import queue
 from tests.unit.operations.migrate.test_checks import World
 

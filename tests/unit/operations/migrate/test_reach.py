@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from rabbitmq_ec2.operations.migrate import reach
-from rabbitmq_ec2.operations.migrate.migration_file import Cluster
-from rabbitmq_ec2.operations.migrate.sides import Sides
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
+from rabbitmq_ec2.operations.migrate.file.model import Cluster
+from rabbitmq_ec2.operations.migrate.preflight import connectivity
 from rabbitmq_ec2.settings.access import Egress
 from rabbitmq_ec2.settings.load import load_environment
 from tests.unit.operations.migrate.fake_side import FakeApi
@@ -25,16 +25,16 @@ from tests.unit.operations.migrate.fake_side import FakeApi
     ],
 )
 def test_a_rule_must_cover_address_and_port(uri, missing):
-    assert reach.missing_egress([Egress(cidr="10.1.0.0/16", port=5671)], uri) == missing
+    assert connectivity.missing_egress([Egress(cidr="10.1.0.0/16", port=5671)], uri) == missing
 
 
-@pytest.mark.parametrize("plugins", [[], [reach.PLUGIN]])
+@pytest.mark.parametrize("plugins", [[], [connectivity.PLUGIN]])
 def test_the_setting_is_named_with_or_without_a_test_message(plugins, monkeypatch):
-    monkeypatch.setattr(reach, "_try", lambda *_: "no message came")
+    monkeypatch.setattr(connectivity, "_try", lambda *_: "no message came")
     target = FakeApi(nodes=[{"running": True, "enabled_plugins": plugins}]).side("target")
     target = replace(target, deployment=SimpleNamespace(environment=load_environment("local")))
     case = SimpleNamespace(sides=Sides(FakeApi().side("old"), target), migration=SimpleNamespace(vhosts=lambda: ["/"]))
-    [finding] = [finding for finding in reach.reachable(case) if finding.severity == "no-go"]
+    [finding] = [finding for finding in connectivity.reachable(case) if finding.severity == "no-go"]
     assert "`{cidr: SOURCE_NETWORK, port: 5672}` to `access.egress`" in finding.remedy
 
 
@@ -45,10 +45,10 @@ def test_an_invalid_port_is_rejected_when_the_file_is_read(port):
 
 
 def test_a_trial_deletes_only_a_queue_of_its_own(monkeypatch):
-    monkeypatch.setattr(reach, "LIMIT_SECONDS", -1)
+    monkeypatch.setattr(connectivity, "LIMIT_SECONDS", -1)
     source, target = FakeApi(), FakeApi(**{"vhosts/%2F": {}})
     for _ in range(2):
-        assert "no message came" in reach._try(Sides(source.side("old"), target.side("target")), "/")
+        assert "no message came" in connectivity._try(Sides(source.side("old"), target.side("target")), "/")
     queues = [(method, path) for method, path, _ in source.calls if path.startswith("queues/")]
     first, second = (path for method, path in queues if method == "PUT")
     assert first != second

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from rabbitmq_ec2.operations.migrate.migration_file import Service, load_migration
-from rabbitmq_ec2.operations.migrate.plan_report import as_csv
-from rabbitmq_ec2.operations.migrate.waves import Wave
+from rabbitmq_ec2.operations.migrate.file.model import Service, load_migration
+from rabbitmq_ec2.operations.migrate.plan.report import as_csv
+from rabbitmq_ec2.operations.migrate.plan.waves import Wave
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
 
 CLUSTERS = "source: {environment: old}\ntarget: {environment: new}\n"

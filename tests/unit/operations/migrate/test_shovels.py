@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from rabbitmq_ec2.operations.errors import OperationError
-from rabbitmq_ec2.operations.migrate.shovels import PLUGIN, Shovel, Shovels
-from rabbitmq_ec2.operations.migrate.sides import Sides
-from rabbitmq_ec2.operations.migrate.view import look
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
+from rabbitmq_ec2.operations.migrate.clusters.view import look
+from rabbitmq_ec2.operations.migrate.shovel.shovels import PLUGIN, Shovel, Shovels
 from tests.unit.operations.migrate.fake_side import FakeApi, consumer, queue
 
 NODES = [{"running": True, "enabled_plugins": [PLUGIN]}]

@@ -3,11 +3,11 @@
 from typing import Any
 
 from rabbitmq_ec2.cluster.migration_plugins import PLUGINS
-from rabbitmq_ec2.operations.migrate.federation import Federation
-from rabbitmq_ec2.operations.migrate.migration_file import Cluster, Migration, Service
-from rabbitmq_ec2.operations.migrate.sides import Sides
-from rabbitmq_ec2.operations.migrate.status import status
-from rabbitmq_ec2.operations.migrate.waves import waves
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
+from rabbitmq_ec2.operations.migrate.federate.federation import Federation
+from rabbitmq_ec2.operations.migrate.file.model import Cluster, Migration, Service
+from rabbitmq_ec2.operations.migrate.plan.waves import waves
+from rabbitmq_ec2.operations.migrate.procedure.status import status
 from tests.unit.operations.migrate.fake_side import FakeApi, consumer, queue
 
 

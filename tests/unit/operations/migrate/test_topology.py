@@ -5,7 +5,7 @@ from typing import Any
 
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.loopback import Answer
-from rabbitmq_ec2.operations.migrate.topology import AT_ONCE, apply, items
+from rabbitmq_ec2.operations.migrate.definitions.topology import AT_ONCE, apply, items
 from tests.unit.operations.migrate.fake_side import FakeApi
 
 EMPTY: dict[str, Any] = {

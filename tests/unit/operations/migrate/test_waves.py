@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from rabbitmq_ec2.operations.migrate.migration_file import Cluster, Migration, Service
-from rabbitmq_ec2.operations.migrate.waves import Wave, feeds, too_early, waves
+from rabbitmq_ec2.operations.migrate.file.model import Cluster, Migration, Service
+from rabbitmq_ec2.operations.migrate.plan.waves import Wave, feeds, too_early, waves
 
 
 def _plan(bindings: list[tuple[str, str]], size: int = 5, **services: dict[str, Any]) -> list[Wave]:

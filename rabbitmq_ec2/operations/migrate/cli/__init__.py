@@ -1,0 +1,1 @@
+"""The commands of `rabbitmq-ec2 migrate`."""

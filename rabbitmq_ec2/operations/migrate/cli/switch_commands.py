@@ -1,0 +1,138 @@
+"""`python -m operations migrate plugins|federate|shovel on|off`: what carries the messages."""
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from rabbitmq_ec2.operations.cli import P, console, progress_to, reported
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.migrate.clusters.plugins import disable, enable
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides, answered, open_sides
+from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger
+from rabbitmq_ec2.operations.migrate.federate.federation import Federation
+from rabbitmq_ec2.operations.migrate.file.model import Migration, load_migration
+from rabbitmq_ec2.operations.migrate.plan.numbering import keep_plan
+from rabbitmq_ec2.operations.migrate.procedure.drain import Emptying, State
+from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovels
+
+federate = typer.Typer(
+    name="federate",
+    no_args_is_help=True,
+    help="Federation: copies messages published on the source to migrated consumers.",
+)
+shovel = typer.Typer(
+    name="shovel", no_args_is_help=True, help="Shovels: move remaining messages once the consumers have migrated."
+)
+plugins = typer.Typer(name="plugins", no_args_is_help=True, help="The federation and shovel plugins on the target.")
+
+Sheet = Annotated[Path, typer.Option("--sheet", help="The migration sheet (YAML).")]
+SHEET = Path("migration.yaml")
+POLL_SECONDS = 2.0
+
+
+def command(group: typer.Typer, name: str | None = None) -> Callable[[Callable[P, None]], Callable[P, None]]:
+    """Register a command that reports the errors of both clusters."""
+    return lambda function: group.command(name)(reported(answered(function)))
+
+
+def open_sheet(sheet: Path) -> tuple[Migration, Sides]:
+    """What it says, and both clusters. Raises what its readers raise."""
+    migration = load_migration(sheet)
+    return migration, open_sides(migration)
+
+
+@command(plugins, "on")
+def plugins_on(sheet: Sheet = SHEET) -> None:
+    """Enable the plugins on every target node, without a restart. The source needs none."""
+    enable(open_sheet(sheet)[1].target)
+    console.print("the plugins are enabled on every target node")
+
+
+@command(plugins, "off")
+def plugins_off(sheet: Sheet = SHEET) -> None:
+    """Disable the plugins. Refused while a link or shovel exists."""
+    migration, sides = open_sheet(sheet)
+    if left := [*Federation(migration, sides, progress_to(False)).left(), *map(str, Shovels(sides).there())]:
+        remedy = "`migrate shovel off` and `migrate federate off` come first."
+        raise OperationError(f"the plugins are in use: {', '.join(left[:5])}", remedy, ExitCode.REFUSED)
+    disable(sides.target)
+    console.print("the plugins are disabled on every target node, except those in broker.plugins")
+
+
+@command(federate, "on")
+def federate_on(sheet: Sheet = SHEET) -> None:
+    """Federate the sheet's exchanges, except those whose copies would do harm. Run it again after bindings change."""
+    migration, sides = open_sheet(sheet)
+    Federation(migration, sides, progress_to(False)).on()
+    keep_plan(migration, sides)
+    Ledger(sides.target).note("federation")
+
+
+@command(federate, "off")
+def federate_off(sheet: Sheet = SHEET) -> None:
+    """Remove all federation links, once they have delivered their backlog to the target."""
+    migration, sides = open_sheet(sheet)
+    Federation(migration, sides, progress_to(False)).off()
+    Ledger(sides.target).strike("federation")
+
+
+@command(shovel, "on")
+def shovel_on(
+    sheet: Sheet = SHEET,
+    once: Annotated[bool, typer.Option("--once", help="Check once and exit, for a scheduled job.")] = False,
+) -> None:
+    """Shovel source queues that have no consumer, until they are empty and the longest delay has passed.
+
+    If interrupted, the shovels keep running at low consumer priority. Run it again to resume. Exit code 1 with --once:
+    they are still needed.
+    """
+    migration, sides = open_sheet(sheet)
+    keep_plan(migration, sides)
+
+    emptying = Emptying(migration, sides)
+    said = ""
+    while True:
+        state = emptying.look_after()
+        if (words := _described(state)) != said:
+            console.print(words, soft_wrap=True)
+            said = words
+        if state.is_over and emptying.end().is_over:
+            console.print("the source stays empty: the shovels are removed")
+            return
+        if once:
+            raise typer.Exit(ExitCode.NOT_READY)
+        time.sleep(POLL_SECONDS)
+
+
+@command(shovel, "off")
+def shovel_off(
+    sheet: Sheet = SHEET,
+    now: Annotated[bool, typer.Option("--now", help="Do not wait. Later messages stay on the source.")] = False,
+) -> None:
+    """Remove the shovels, once the source is empty and the longest delay has passed."""
+    emptying = Emptying(*open_sheet(sheet))
+    if now:
+        emptying.remove()
+    elif not (state := emptying.end()).is_over:
+        remedy = "Wait, or leave it on the source with --now."
+        raise OperationError(f"the shovels are still needed: {_described(state)}", remedy, ExitCode.REFUSED)
+    console.print("no shovel is left")
+
+
+def _described(state: State) -> str:
+    waiting = ", ".join(f"{count} in {queue}" for (_, queue), count in sorted(state.waiting.items())[:10])
+    summary = (
+        f"{len(state.running)} shovels; source backlog: {waiting or 'none'}; delayed messages may arrive until "
+        f"{state.until:%Y-%m-%d %H:%M} UTC"
+    )
+    if state.needed_by:
+        summary += f"; still connected to the source: {', '.join(state.needed_by[:10])}"
+    if state.returning:
+        summary += f"; returning to the source: {', '.join(state.returning[:10])}"
+    if state.returning or (state.waiting and state.is_early):
+        summary += ". Move the services with `migrate run`. Use --absent for one that polls or connects occasionally."
+
+    return "\n".join([summary, *(f"stopped shovel {shovel.name}" for shovel in state.stopped), *state.obstacles])

@@ -1,0 +1,222 @@
+"""`migrate run|status|back|abort|verify`: the commands that move waves and check the result."""
+
+import sys
+from collections.abc import Sequence
+from dataclasses import asdict
+from functools import partial
+from typing import Annotated
+
+import typer
+from rich.prompt import Confirm
+
+from rabbitmq_ec2.operations.cli import Json, console, progress_to, show
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.migrate.cli.switch_commands import (
+    SHEET,
+    Sheet,
+    open_sheet,
+)
+from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import REMEDY, fixed_limit_obstacle, version_of
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
+from rabbitmq_ec2.operations.migrate.clusters.stored_state import ARRIVED, WAVE, Ledger
+from rabbitmq_ec2.operations.migrate.clusters.view import look
+from rabbitmq_ec2.operations.migrate.federate.federation import Federation, demand_plugin
+from rabbitmq_ec2.operations.migrate.file.model import Migration
+from rabbitmq_ec2.operations.migrate.plan.numbering import current_plan, keep_plan
+from rabbitmq_ec2.operations.migrate.plan.progress import missing
+from rabbitmq_ec2.operations.migrate.plan.waves import Wave
+from rabbitmq_ec2.operations.migrate.procedure.abort import return_all
+from rabbitmq_ec2.operations.migrate.procedure.drain import Emptying
+from rabbitmq_ec2.operations.migrate.procedure.leftovers import kept_streams, leftovers
+from rabbitmq_ec2.operations.migrate.procedure.run import Move, following_meanwhile, forward_intent, patiently
+from rabbitmq_ec2.operations.migrate.procedure.screen import Screen
+from rabbitmq_ec2.operations.migrate.procedure.status import status as status_of
+from rabbitmq_ec2.operations.migrate.shovel.following import Follower
+from rabbitmq_ec2.operations.migrate.shovel.shovels import PLUGIN
+from rabbitmq_ec2.operations.migrate.shovel.waiting_reasons import described
+
+Absent = Annotated[
+    list[str] | None,
+    typer.Option("--absent", help="A migrated service that connects only intermittently. Repeatable."),
+]
+
+
+def run(
+    sheet: Sheet = SHEET,
+    absent: Absent = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Continue to the next wave without asking.")] = False,
+) -> None:
+    """Announce each wave, and shovel each queue as soon as its consumers are on the target. Run it again to resume."""
+    migration, sides = open_sheet(sheet)
+    absent = _known(migration, absent)
+    federation = Federation(migration, sides, progress_to(False))
+    demand_plugin(sides.target, PLUGIN)
+    if federation.troubles():
+        remedy = "`migrate federate on` starts them, and `migrate federate off` removes them."
+        raise OperationError("not every federation link runs", remedy, ExitCode.REFUSED)
+
+    keep_plan(migration, sides)
+    plan = current_plan(migration, sides)
+    source, target = look(sides.source), look(sides.target)
+    remaining = [wave for wave in plan if missing(wave, "target", source, target, absent)]
+    console.print(f"{len(plan) - len(remaining)} of {len(plan)} waves are on the target")
+    for warning in (*federation.warnings(), *_without_shovel(migration, sides)):
+        console.print(f"warning: {warning}", soft_wrap=True)
+
+    for position, wave in enumerate(remaining, 1):
+        _announce(wave, f"move to {sides.target.amqp}")
+        with Screen(console) as screen:
+            dead = Move(sides, wave, "target", federation, migration=migration, absent=absent).watch(screen)
+        patiently(partial(Ledger(sides.target).note, WAVE.format(wave.number)))
+        console.print(f"wave {wave.number} has arrived")
+
+        if dead:
+            remedy = "Inspect them (`dead-letters show`). `migrate run` resumes, `migrate back` rolls the wave back."
+            raise OperationError(f"{dead} dead letters came to the target meanwhile", remedy, ExitCode.NOT_READY)
+        if position < len(remaining) and not yes:
+            with following_meanwhile(migration, sides, forward_intent(migration, absent)):
+                _gate(f"Continue with wave {remaining[position].number}?")
+
+    patiently(partial(_follow_last_time, migration, sides, absent))
+    then = ", then `migrate federate off`" if federation.left() else ""
+    console.print(f"all services are on the target. Next: `migrate shovel on`{then}")
+
+
+def status(sheet: Sheet = SHEET, absent: Absent = None, as_json: Json = False) -> None:
+    """Show waves, federation links, shovels, backlogs, and why messages wait. Read-only."""
+    migration, sides = open_sheet(sheet)
+    federation = Federation(migration, sides, progress_to(as_json))
+    found = status_of(migration, sides, current_plan(migration, sides), federation, absent or ())
+    show(asdict(found), as_json, found.lines())
+
+
+def back(  # `battery` is the released name
+    battery: Annotated[int, typer.Argument(min=1, metavar="WAVE", help="Its number in `migrate plan`.")],
+    sheet: Sheet = SHEET,
+    absent: Absent = None,
+) -> None:
+    """Roll one wave back to the source, with its messages. Other waves are not affected."""
+    migration, sides = open_sheet(sheet)
+    chosen = [wave for wave in current_plan(migration, sides) if wave.number == battery]
+    if not chosen:
+        raise OperationError(f"there is no wave {battery}", "`migrate plan` has their numbers.", ExitCode.BAD_INPUT)
+
+    patiently(partial(Ledger(sides.target).strike, ARRIVED))
+    _return(migration, sides, chosen, _known(migration, absent), awaits_backlog=True)
+    _note(kept_streams(migration, sides.target))
+    console.print(
+        f"safe: wave {battery} is on the source with its queues' backlog. What the target gets for it follows by "
+        "shovel, until `migrate run` moves it again"
+    )
+
+
+def abort(sheet: Sheet = SHEET, absent: Absent = None) -> None:
+    """Roll back all waves, the last one first, return the target's messages, and remove links and shovels.
+
+    No message is deleted. Exit code 1: something is left on the target.
+    """
+    migration, sides = open_sheet(sheet)
+    absent = _known(migration, absent)
+    plan = current_plan(migration, sides)
+    patiently(partial(Ledger(sides.target).strike, ARRIVED))
+
+    # One queue's backlog must not keep the other waves' services on the target.
+    while moved := _not_on_source(sides, plan, absent):
+        _return(migration, sides, moved[::-1], absent, awaits_backlog=False)
+
+    say = progress_to(False)
+    left = return_all(migration, sides, Federation(migration, sides, say), say)
+    left += [f"wave {wave.number} has left the source again" for wave in _not_on_source(sides, plan, absent)]
+    _note(kept_streams(migration, sides.target))
+    if left:
+        show({}, False, [f"left     {item}" for item in left])
+        remedy = "Keep the target, because these may be the only copies. Fix each, and run `migrate abort` again."
+        raise OperationError("the rollback is not complete", remedy, ExitCode.NOT_READY)
+
+    Ledger(sides.target).close()
+    console.print("safe: the services are on the source, their queues on the target are empty, and no shovel is left")
+
+
+def verify(sheet: Sheet = SHEET, absent: Absent = None, as_json: Json = False) -> None:
+    """Check for leftover services, messages, links, shovels, dead letters and users. Exit code 1: there are some."""
+    migration, sides = open_sheet(sheet)
+    federation = Federation(migration, sides, progress_to(as_json))
+    left = leftovers(migration, sides, current_plan(migration, sides), federation, absent or ())
+    if not left:
+        Ledger(sides.target).close()
+
+    notes = kept_streams(migration, sides.source)
+    lines = [f"note     {note}" for note in notes]
+    lines += [f"left     {item}" for item in left] or [
+        "done: nothing is left in the source's queues, nor of the migration"
+    ]
+    show({"left": left, "notes": notes}, as_json, lines)
+    if left:
+        raise typer.Exit(ExitCode.NOT_READY)
+
+
+def _known(migration: Migration, absent: list[str] | None) -> list[str]:
+    for name in sorted(set(absent or ()) - migration.services.keys()):
+        console.print(f"warning: --absent {name} has no effect, because the sheet has no such service", soft_wrap=True)
+    return absent or []
+
+
+def _note(notes: Sequence[str]) -> None:
+    for note in notes:
+        console.print(f"note     {note}", soft_wrap=True)
+
+
+def _without_shovel(migration: Migration, sides: Sides) -> list[str]:
+    """Their owners must know before they move, or their consumers get nothing."""
+    version = version_of(sides.source)
+    listed = migration.queues()
+    return [
+        f"{queue.name} in {queue.vhost} gets no shovel, because {reason}. {REMEDY}"
+        for place, queue in look(sides.source).queues.items()
+        if place in listed and (reason := fixed_limit_obstacle(migration, queue, version))
+    ]
+
+
+def _follow_last_time(migration: Migration, sides: Sides, absent: list[str]) -> None:
+    """Also serves the waves that moved while no command ran."""
+    source, target = look(sides.source), look(sides.target)
+    outcome = Follower(migration, sides).follow(source, target, forward_intent(migration, absent))
+    _note(described(outcome.obstacles))
+    Emptying(migration, sides).start_waiting(source)
+    Ledger(sides.target).note(ARRIVED)
+
+
+def _not_on_source(sides: Sides, plan: Sequence[Wave], absent: list[str]) -> list[Wave]:
+    source, target = look(sides.source), look(sides.target)
+    return [wave for wave in plan if missing(wave, "source", source, target, absent)]
+
+
+def _return(
+    migration: Migration, sides: Sides, chosen: Sequence[Wave], absent: list[str], *, awaits_backlog: bool
+) -> None:
+    federation = Federation(migration, sides, progress_to(False))
+    for wave in chosen:
+        _announce(wave, "return to the source")
+        with Screen(console) as screen:
+            move = Move(sides, wave, "source", federation, migration=migration, absent=absent)
+            move.watch(screen, awaits_messages=awaits_backlog)
+        patiently(partial(Ledger(sides.target).strike, WAVE.format(wave.number)))
+        console.print(f"wave {wave.number} is back")
+
+
+def _announce(wave: Wave, what: str) -> None:
+    console.print(f"\nWave {wave.number}: these {what}", soft_wrap=True)
+    for name, service in wave.services.items():
+        console.print(f"  {name} ({service.role}, risk {service.risk}): {service.owner}", soft_wrap=True)
+
+
+def _gate(question: str) -> None:
+    if not sys.stdin.isatty():
+        raise OperationError(
+            "there is no terminal to ask on",
+            "Run it in one, or with --yes. What has moved stays moved.",
+            ExitCode.REFUSED,
+        )
+    if not Confirm.ask(question, console=console, default=True):
+        console.print("stopped here. `migrate run` resumes; `migrate back N` and `migrate abort` roll back")
+        raise typer.Exit(ExitCode.NOT_READY)

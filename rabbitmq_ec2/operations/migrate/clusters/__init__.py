@@ -1,0 +1,1 @@
+"""Access to the source and the target, and what a migration reads and stores on them."""

@@ -1,0 +1,134 @@
+"""What one cluster shows at one moment: its queues, and who is connected and consumes."""
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from rabbitmq_ec2.cluster.broker import Broker
+from rabbitmq_ec2.operations.migrate.clusters.queue_state import COLUMNS, Queue
+from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Side
+from rabbitmq_ec2.operations.migrate.file.model import Service, stem
+
+LOCAL = "none"
+"""The user of links and shovels on their own cluster: they use no network there."""
+
+SHOVEL_PRIORITY = -1000
+"""The consumer priority of the migration's shovels, which also identifies them. Applications are served first, while
+they have room (rabbitmq.com/docs/consumer-priority)."""
+
+Place = tuple[str, str]
+"""Virtual host and name, of a queue or an exchange."""
+
+
+@dataclass(frozen=True)
+class Connection:
+    """A client, by the name that it gave itself; without one, by its address."""
+
+    vhost: str
+    user: str
+    name: str
+
+    def belongs_to(self, name: str, service: Service) -> bool:
+        """Whether this is a connection of the service."""
+        if self.vhost != service.vhost:
+            return False
+        if service.user and self.user != service.user:
+            return False
+        if service.connection or not service.user:
+            return stem(self.name) == (service.connection or name) or (not service.connection and self.user == name)
+        return True
+
+    @classmethod
+    def of(cls, item: Mapping[str, Any]) -> "Connection":
+        """As `/api/connections` has it."""
+        properties = item.get("client_properties") or {}
+        name = item.get("user_provided_name") or properties.get("connection_name") or item["name"]
+        return cls(item.get("vhost", ""), item["user"], str(name))
+
+    @property
+    def is_ours(self) -> bool:
+        """Whether it carries messages for the migration."""
+        return self.user == LOCAL or self.user.startswith(PREFIX)
+
+
+@dataclass(frozen=True)
+class View:
+    """One cluster at one moment. Counts are as old as its statistics: 5 s, or what it is configured to."""
+
+    messages: Mapping[Place, int]
+    incoming: Mapping[Place, int]
+    """Messages that each exchange has taken since its statistics began."""
+    consumers: Mapping[Place, Sequence[Connection]]
+    """Without those of the migration itself."""
+    connections: Sequence[Connection]
+    streams: Collection[Place] = ()
+    queues: Mapping[Place, Queue] = field(default_factory=dict)
+    shoveled: Collection[Place] = ()
+    """The queues that a shovel of the migration consumes."""
+    relayed: Collection[Place] = ()
+    """The queues that somebody else's shovel on this cluster consumes."""
+    locked: Collection[Place] = ()
+    """The queues that have an exclusive consumer."""
+
+    def of(self, name: str, service: Service) -> list[Connection]:
+        """The service's connections."""
+        return [connection for connection in self.connections if connection.belongs_to(name, service)]
+
+
+def look(side: Side) -> View:
+    """Four requests, whatever the number of queues. Raises Unreachable."""
+    queues = side.broker.get(f"queues?columns={COLUMNS}", list)
+    exchanges = side.broker.get("exchanges?columns=vhost,name,message_stats.publish_in", list)
+    connections = {
+        item["name"]: Connection.of(item) for item in side.broker.get("connections", list) if item.get("user")
+    }
+
+    consumers: dict[Place, list[Connection]] = {}
+    shoveled: set[Place] = set()
+    relayed: set[Place] = set()
+    locked: set[Place] = set()
+    for item in side.broker.get("consumers", list):
+        place = _place(item["queue"])
+        # A new consumer is listed before its channel is.
+        details = item.get("channel_details") or {}
+        unknown = Connection(place[0], details.get("user") or "", details.get("connection_name") or "a new client")
+        connection = connections.get(details.get("connection_name"), unknown)
+
+        has_shovel_priority = (item.get("arguments") or {}).get("x-priority") == SHOVEL_PRIORITY
+        if has_shovel_priority and (connection.is_ours or not connection.user):
+            shoveled.add(place)
+        elif connection.user == LOCAL:
+            relayed.add(place)
+        elif not connection.is_ours:
+            consumers.setdefault(place, []).append(connection)
+            if item.get("exclusive"):
+                locked.add(place)
+
+    return View(
+        messages={_place(item): item.get("messages", 0) for item in queues},
+        incoming={_place(item): _count(item, "publish_in") for item in exchanges},
+        consumers=consumers,
+        connections=[connection for connection in connections.values() if not connection.is_ours],
+        streams={_place(item) for item in queues if item.get("type") == "stream"},
+        queues={_place(item): Queue.of(item) for item in queues},
+        shoveled=shoveled,
+        relayed=relayed,
+        locked=locked,
+    )
+
+
+def published_by(broker: Broker) -> list[tuple[Connection, int]]:
+    """Every connection, with the number of messages that its open channels have published."""
+    counts: Counter[str] = Counter()
+    for channel in broker.get("channels?columns=connection_details,message_stats.publish", list):
+        counts[(channel.get("connection_details") or {}).get("name", "")] += _count(channel, "publish")
+    return [(Connection.of(item), counts[item["name"]]) for item in broker.get("connections", list) if item.get("user")]
+
+
+def _place(item: Mapping[str, Any]) -> Place:
+    return item["vhost"], item["name"]
+
+
+def _count(item: Mapping[str, Any], key: str) -> int:
+    return int((item.get("message_stats") or {}).get(key, 0))

@@ -1,0 +1,1 @@
+"""Copies the source's definitions to the target (`topology`)."""

@@ -1,0 +1,1 @@
+"""Optional exchange federation from the source to the target (`federate`)."""

@@ -1,0 +1,1 @@
+"""The migration file, and the spreadsheet that can hold its services."""

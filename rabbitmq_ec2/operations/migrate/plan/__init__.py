@@ -1,0 +1,1 @@
+"""Which services exist, in which waves they move, and which cluster each uses (`init`, `plan`)."""

@@ -1,0 +1,1 @@
+"""Moves waves, drains the source, rolls back, and reports what is left."""

@@ -1,0 +1,130 @@
+"""The source runs empty: shovels carry what waits in queues that nobody consumes there any more.
+
+They stay as long as the longest delay in use, because neither federation nor a shovel sees a message that waits in a
+delayed exchange. It comes into its queue when it is due, and is on the target a moment later.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.migrate.clusters.queue_state import LINK_QUEUE
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
+from rabbitmq_ec2.operations.migrate.clusters.stored_state import ARRIVED, Ledger
+from rabbitmq_ec2.operations.migrate.clusters.view import Place, View, look
+from rabbitmq_ec2.operations.migrate.file.model import Migration
+from rabbitmq_ec2.operations.migrate.procedure.leftovers import SHOVELS, full_queues, last_delay_over, recount
+from rabbitmq_ec2.operations.migrate.shovel.directions import Intent, delay_queues, queues_of
+from rabbitmq_ec2.operations.migrate.shovel.following import Follower
+from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovel, Shovels
+from rabbitmq_ec2.operations.migrate.shovel.waiting_reasons import described
+
+
+@dataclass(frozen=True)
+class State:
+    """After one look."""
+
+    running: Sequence[Shovel]
+    stopped: Sequence[Shovel]
+    """Just now, usually because an application consumes their queue again."""
+    waiting: Mapping[Place, int]
+    """Messages in the source's queues, those included that cannot be carried yet."""
+    until: datetime
+    obstacles: Sequence[str] = ()
+    needed_by: Sequence[str] = ()
+    """The services that still use the source."""
+    returning: Sequence[str] = ()
+    """The services' queues that have a shovel back to the source."""
+    is_early: bool = False
+    """The consumers are not known to have moved, so queues without one get no shovel."""
+
+    @property
+    def is_over(self) -> bool:
+        """Whether nothing can come any more."""
+        return not (self.waiting or self.needed_by or self.returning) and datetime.now(UTC) >= self.until
+
+
+class Emptying:
+    """Of one source."""
+
+    def __init__(self, migration: Migration, sides: Sides) -> None:
+        self._migration, self._sides = migration, sides
+        self._shovels, self._ledger = Shovels(sides), Ledger(sides.target)
+        self._follower = Follower(migration, sides)
+
+    def look_after(self) -> State:
+        """Start what may run, and end what competes with an application. Can be repeated by anybody at any time."""
+        source, target = look(self._sides.source), look(self._sides.target)
+        is_early = not self._have_consumers_moved(source, target)
+        intent = Intent(unconsumed=dict.fromkeys(() if is_early else self._orphans(source, target), "forward"))
+        outcome = self._follower.follow(source, target, intent)
+        self.start_waiting(source)
+
+        state = self._state(source)
+        obstacles = {shovel: one for shovel, one in outcome.obstacles.items() if shovel.place in state.waiting}
+        return replace(state, stopped=outcome.stopped, obstacles=described(obstacles), is_early=is_early)
+
+    def start_waiting(self, source: View) -> None:
+        """Record when the wait for delayed messages began. It begins again while a service can publish more."""
+        if self._services_on(source):
+            self._ledger.strike(SHOVELS)
+        self._ledger.note(SHOVELS)
+
+    def end(self) -> State:
+        """Remove the shovels if nothing can come any more. Returns what is left: the queues are asked once more, when
+        no shovel holds their messages."""
+        state = self._state(look(self._sides.source))
+        if not state.is_over:
+            return state
+
+        # The statistics miss a new backlog, and removing its shovel would also restore its delivery limit.
+        counts = recount(self._sides.source, [shovel.place for shovel in state.running])
+        if waiting := {place: count for place, count in counts.items() if count}:
+            return replace(state, waiting=waiting)
+
+        for (vhost, name), count in counts.items():
+            if count is None:
+                problem = f"queue {name} ({vhost}) reports no length, so the shovels stay"
+                raise OperationError(problem, "Repair it on the source, and run this again.", ExitCode.NOT_READY)
+
+        self.remove()
+        source = look(self._sides.source)
+        return replace(self._state(source), waiting=full_queues(self._sides.source, source, self._places(source)))
+
+    def remove(self) -> None:
+        """End all of them, whatever still waits. It stays where it is."""
+        self._follower.remove_all()
+
+    def _state(self, source: View) -> State:
+        until = last_delay_over(self._migration, self._ledger) or datetime.now(UTC)
+        waiting = {place: source.messages[place] for place in self._places(source) if source.messages[place]}
+        shovels = self._shovels.there()
+        needed_by = self._services_on(source) if shovels else []
+        return State(shovels, [], waiting, until, needed_by=needed_by, returning=self._returning(shovels))
+
+    def _returning(self, shovels: Sequence[Shovel]) -> list[str]:
+        listed = self._migration.queues()
+        return [shovel.queue for shovel in shovels if shovel.direction == "back" and shovel.place in listed]
+
+    def _places(self, source: View) -> set[Place]:
+        """The source's queues that must become empty."""
+        vhosts = self._migration.vhosts()
+        places = {(vhost, name) for vhost, name in source.queues if vhost in vhosts and not name.startswith(LINK_QUEUE)}
+        return places.difference(source.streams)
+
+    def _services_on(self, source: View) -> list[str]:
+        return [name for name, service in self._migration.services.items() if source.of(name, service)]
+
+    def _have_consumers_moved(self, source: View, target: View) -> bool:
+        """Their absence from the source is not enough, because they may be stopped or run only at times."""
+        listed = self._migration.queues()
+        if self._returning(self._shovels.there()) or any(source.consumers.get(place) for place in listed):
+            return False
+        return any(target.consumers.get(place) for place in listed) or ARRIVED in self._ledger.read()
+
+    def _orphans(self, source: View, target: View) -> set[Place]:
+        """Once all consumers have moved, the queues whose messages follow without one, such as parked errors."""
+        # A service that polls with basic.get is connected, but has no consumer.
+        polled = queues_of(self._migration, self._services_on(source))
+        return self._places(source).difference(polled, delay_queues(self._migration, source, target, of=source))

@@ -1,0 +1,155 @@
+"""What is left on the source, and of the migration itself. The migration is complete when nothing is."""
+
+import time
+from collections.abc import Collection
+from datetime import UTC, datetime, timedelta
+
+from rabbitmq_ec2.cluster.errors import Rejected, ServerError
+from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import POLICY, DeliveryLimits, fixed_limit
+from rabbitmq_ec2.operations.migrate.clusters.plugins import temporary
+from rabbitmq_ec2.operations.migrate.clusters.queue_state import LINK_QUEUE
+from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Side, Sides
+from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger
+from rabbitmq_ec2.operations.migrate.clusters.view import Place, View, look
+from rabbitmq_ec2.operations.migrate.federate.federation import Federation
+from rabbitmq_ec2.operations.migrate.file.model import Migration
+from rabbitmq_ec2.operations.migrate.plan.progress import missing, strangers
+from rabbitmq_ec2.operations.migrate.plan.waves import Wave
+from rabbitmq_ec2.operations.migrate.shovel.inlets import Inlets
+from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovels
+
+SHOVELS = "shovels"
+"""The ledger entry for the time at which shovels began to empty the source's queues."""
+
+RECOUNT_SECONDS = 6.0
+"""A quorum queue publishes its length every 5 s (`quorum_tick_interval`)."""
+
+
+def full_queues(
+    side: Side, view: View, places: Collection[Place] | None = None, unchecked: list[str] | None = None
+) -> dict[Place, int]:
+    """The queues that hold messages, with their counts. Unreadable queues go to `unchecked`, or raise without it.
+
+    Statistics are seconds old, and 0 just after a leader change, so a queue that looks empty is also peeked at, or else
+    counted again. Streams are left out, because they never become empty.
+    """
+    chosen = [place for place in view.messages if place not in view.streams and (places is None or place in places)]
+    found = {place: view.messages[place] for place in chosen if view.messages[place]}
+    doubtful = [place for place in chosen if place not in found]
+    errors: dict[Place, str] = {}
+
+    for place, count in recount(side, [place for place in doubtful if not _allows_peek(view, place)]).items():
+        if count is None:
+            errors[place] = "it reports no length"
+        elif count:
+            found[place] = count
+
+    for place in doubtful:
+        try:
+            if _allows_peek(view, place) and side.broker.peek(*place):
+                found[place] = 1
+        except (Rejected, ServerError) as error:
+            if "HTTP 404" not in str(error):  # it has expired meanwhile
+                errors[place] = str(error)
+
+    texts = [f"queue {name} ({vhost}) looks empty, but cannot be read: {why}" for (vhost, name), why in errors.items()]
+    if unchecked is not None:
+        unchecked += texts
+    elif texts:
+        raise OperationError(texts[0], f"Repair it on the {side.name}, and run this again.", ExitCode.NOT_READY)
+    return found
+
+
+def _allows_peek(view: View, place: Place) -> bool:
+    """Whether a peek is conclusive and harmless. Before RabbitMQ 4.3, it counts toward the delivery limit."""
+    queue = view.queues[place]
+    # A delay queue has an internal consumer that the API does not list, and it must stay the only one.
+    is_consumed = place in view.consumers or place in view.relayed or queue.name.startswith((DELAYED, LINK_QUEUE))
+    refuses = queue.is_temporary or queue.arguments.get("x-single-active-consumer")
+    return not (is_consumed or refuses) and fixed_limit(queue) is None
+
+
+def recount(side: Side, places: Collection[Place]) -> dict[Place, int | None]:
+    """The lengths as the queues report them, bypassing the statistics. None for a queue that is unavailable."""
+    if not places:
+        return {}
+
+    time.sleep(RECOUNT_SECONDS)
+    path = "queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,state,messages"
+    counts: dict[Place, int | None] = {}
+    for item in side.broker.get(path, list):
+        is_available = item.get("state") not in ("down", "minority", "crashed", "stopped")
+        counts[item["vhost"], item["name"]] = item.get("messages") if is_available else None
+    return {place: counts[place] for place in places if place in counts}
+
+
+def kept_streams(migration: Migration, side: Side) -> list[str]:
+    """Describe the streams whose history stays on this side."""
+    view = look(side)
+    return [
+        f"stream {name} ({vhost}) keeps its messages on the {side.name}, because a stream's history does not move"
+        for vhost, name in sorted(view.streams)
+        if vhost in migration.vhosts()
+    ]
+
+
+def lifted_limits(sides: Sides) -> list[str]:
+    """Describe the delivery limits that are lifted for shovels."""
+    return [
+        f"policy {POLICY}{queue} in {vhost} lifts that queue's delivery limit on the {side.name}"
+        for side in (sides.source, sides.target)
+        for vhost, queue in DeliveryLimits(side).lifted()
+    ]
+
+
+def dead_letters(target: View) -> dict[str, int]:
+    """The number of dead-lettered and unroutable messages, by virtual host."""
+    found: dict[str, int] = {}
+    for (vhost, name), count in target.messages.items():
+        if name in (DEAD_LETTER, UNROUTABLE) and count:
+            found[vhost] = found.get(vhost, 0) + count
+    return found
+
+
+def last_delay_over(migration: Migration, ledger: Ledger) -> datetime | None:
+    """When the source's last delayed message is due at the latest; None until shovels have been started."""
+    since = ledger.read().get(SHOVELS)
+    return since + timedelta(hours=migration.longest_delay_hours) if since else None
+
+
+def leftovers(
+    migration: Migration, sides: Sides, plan: Collection[Wave], federation: Federation, absent: Collection[str] = ()
+) -> list[str]:
+    """Describe everything that keeps the migration from being complete. Read-only."""
+    source, target = look(sides.source), look(sides.target)
+    shovels, ledger = Shovels(sides), Ledger(sides.target)
+    left = [
+        f"{name} (wave {wave.number}): {why}"
+        for wave in plan
+        for name, why in missing(wave, "target", source, target, absent).items()
+    ]
+    queues = migration.queues()
+    left += [f"{name} is connected to the source" for name in sorted(strangers(queues, migration.services, source))]
+    unchecked: list[str] = []
+    left += [
+        f"{count} messages wait on the source in {queue} ({vhost})"
+        for (vhost, queue), count in full_queues(sides.source, source, unchecked=unchecked).items()
+    ]
+    left += unchecked
+    left += [f"{count} dead letters wait on the target in {vhost}" for vhost, count in dead_letters(target).items()]
+    until = last_delay_over(migration, ledger)
+    delayed = any(item["type"] == "x-delayed-message" for item in sides.source.broker.get("exchanges", list))
+    if until and until > datetime.now(UTC):
+        left.append(f"delayed messages may come out of the source until {until:%Y-%m-%d %H:%M} UTC")
+    elif delayed and not until:
+        left.append("the source has delayed exchanges, and no shovel has been waiting for what they hold")
+    left += federation.left()
+    left += [f"shovel {PREFIX}{shovel.name}" for shovel in shovels.there()]
+    left += [f"user {PREFIX}{name} on the source" for name in shovels.users()]
+    left += [f"{name} on the target" for name in Inlets(sides).leftovers()]
+    left += lifted_limits(sides)
+    if sides.target.deployment and (lent := temporary(sides.target) & sides.target.plugins()):
+        left.append(f"plugins of the migration on the target: {', '.join(sorted(lent))} (`migrate plugins off`)")
+    return left

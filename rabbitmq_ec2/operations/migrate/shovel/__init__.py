@@ -1,0 +1,1 @@
+"""The shovels that move each queue's messages to its consumers."""
