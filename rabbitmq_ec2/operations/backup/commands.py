@@ -12,6 +12,7 @@ from rich.table import Table
 
 from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES
 from rabbitmq_ec2.cluster.errors import NotYet
+from rabbitmq_ec2.operations.backup.access import access_lines
 from rabbitmq_ec2.operations.backup.catalog import Catalog, find_buckets
 from rabbitmq_ec2.operations.backup.create import create_backup
 from rabbitmq_ec2.operations.backup.expiry import Renewal
@@ -21,7 +22,7 @@ from rabbitmq_ec2.operations.backup.request import parse_skipped
 from rabbitmq_ec2.operations.backup.restore import Result, apply, default_mibps, verify
 from rabbitmq_ec2.operations.backup.rules import Verdict, verdict_rule
 from rabbitmq_ec2.operations.backup.scope import Scope
-from rabbitmq_ec2.operations.backup.screen import backup_row, plan_document, plan_lines
+from rabbitmq_ec2.operations.backup.screen import about_access, backup_row, plan_document, plan_lines
 from rabbitmq_ec2.operations.backup.space import check_space
 from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.backup.target import Target
@@ -217,9 +218,11 @@ def _conclude(plan: Plan, result: Result, request: Request, *, applied: bool, fo
             lines[:] = narrowed(lines, plan, result)
     missing = plan.incomplete + result.gaps
 
-    outcome = {"refused": result.refused, "warnings": result.warnings, "gaps": result.gaps}
+    access = access_lines(plan.create, result.failed)
+    warnings = result.warnings if applied else plan.warnings
+    outcome = {"access": access, "refused": result.refused, "warnings": warnings, "gaps": result.gaps}
     document = {"applied": applied, **plan_document(plan), **outcome, "incomplete": missing + result.refused}
-    lines = [f"warning: {line}" for line in result.warnings]
+    lines = about_access(access, applied=applied) + [f"warning: {line}" for line in warnings]
 
     if verdict is Verdict.DRY_RUN:
         show(document, as_json, ["dry run: nothing was changed. Add --yes to restore."])

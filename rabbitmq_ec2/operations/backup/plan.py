@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import islice
 
 from rabbitmq_ec2.cluster.backup.archive import Queue
@@ -27,6 +27,9 @@ from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
 SEARCHED_FOR_HINT = 10
 """How many backups are opened at most to find an earlier state with more objects."""
+
+CLOCK_TOLERANCE = timedelta(minutes=1)
+"""How far --at may be ahead without a warning. A backup's time comes from another machine's clock."""
 
 
 @dataclass
@@ -74,7 +77,8 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     """Raises OperationError if there is no suitable backup, or no place for its scope."""
     scope = request.scope
     remedies = Remedies(catalog, request.options)
-    choice = choose_backup(catalog, target, request, datetime.now(UTC))
+    now = datetime.now(UTC)
+    choice = choose_backup(catalog, target, request, now)
     _require_place(scope, target, choice.backup, remedies)
 
     saved = choice.backup.definitions()
@@ -82,6 +86,12 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     difference = target.compare(choice.backup, selected)
     safe, refused = spare_dead_letters(target, difference.create, difference.failed.append)
     plan = Plan(choice.backup, safe, difference.left_out, difference.incomplete + refused, failed=difference.failed)
+
+    if request.at and request.at > now + CLOCK_TOLERANCE:
+        plan.warnings.append(
+            f"--at {timestamp(request.at)} is in the future (it is now {timestamp(now)}), so the backup may be from "
+            "after the accident. If you meant local time, add its offset from UTC, as in 2026-03-01T14:30:00+02:00."
+        )
 
     messages = message_rule(request, force=target.force, is_own_backup=choice.is_own, is_new=choice.is_new)
     plan.gaps += _unsaved_definitions(choice.backup, scope, scope.route(saved), remedies, messages)

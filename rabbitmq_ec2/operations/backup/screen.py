@@ -5,6 +5,7 @@ from typing import Any
 from rabbitmq_ec2.cluster.backup.archive import MESSAGES, Queue
 from rabbitmq_ec2.cluster.backup.definitions import TABLE
 from rabbitmq_ec2.cluster.limits import DELAYED, FILTER
+from rabbitmq_ec2.operations.backup.access import access_lines, gives_access
 from rabbitmq_ec2.operations.backup.plan import Plan
 from rabbitmq_ec2.operations.backup.replay import Replay
 from rabbitmq_ec2.operations.backup.request import conditional_skips, skip_flags
@@ -51,7 +52,10 @@ def plan_document(plan: Plan) -> dict[str, Any]:
 
 def plan_lines(plan: Plan, target: Target) -> list[str]:
     """For people."""
-    groups = [[describe(section, item) for item in items] for section, items in plan.create.items()]
+    groups = [
+        [describe(section, item) for item in items if not gives_access(section, item)]
+        for section, items in plan.create.items()
+    ]
     groups.append([f"{count:,} messages: {named(*queue)}" for queue, count in plan.messages.items()])
     groups.append(
         [
@@ -61,11 +65,17 @@ def plan_lines(plan: Plan, target: Target) -> list[str]:
         ]
     )
     coming = [line for group in groups for line in _shortened(group)]
+
+    access = about_access(access_lines(plan.create), applied=False)
+    if access and not coming:
+        coming = ["only the access below"]
+
     return [
         f"Definitions: backup {plan.definitions_from}",
         *([f"Messages:    backup {plan.replay.backup}"] if plan.replay else []),
         "Will come back:",
         *(f"  {line}" for line in coming or ["nothing" if plan.incomplete else "nothing is missing"]),
+        *access,
         "Will not come back:",
         *(f"  {line}" for line in [*plan.incomplete, *plan.left_out, "exclusive and transient queues"]),
         *(f"warning: in the running cluster: {finding}" for finding in target.unreadable),
@@ -75,6 +85,19 @@ def plan_lines(plan: Plan, target: Target) -> list[str]:
         *_about_types(plan),
         *(_about_messages(plan.replay) if plan.replay else []),
         *([plan.hint] if plan.hint else []),
+    ]
+
+
+def about_access(access: list[str], *, applied: bool) -> list[str]:
+    """The access that a restore adds, under a heading. The list is never shortened."""
+    if not access:
+        return []
+
+    when = "now" if applied else "after the restore"
+    return [
+        "Gave access:" if applied else "Will give access:",
+        *(f"  {line}" for line in access),
+        f"  If one of these was revoked on purpose, delete it again {when}.",
     ]
 
 

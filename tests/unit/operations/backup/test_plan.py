@@ -484,3 +484,14 @@ def test_an_incompatible_rabbitmq_is_refused(cluster, restore, version):
 
 def test_the_search_limits_of_release_0_7_can_be_imported():
     assert plan.SEARCHED > plan.SEARCHED_FOR_HINT
+
+
+@pytest.mark.usefixtures("at")
+@pytest.mark.parametrize(("seconds", "is_warned"), [(0, False), (30, False), (300, True), (7200, True)])
+def test_a_time_in_the_future_gets_a_warning(cluster, restore, seconds, is_warned):
+    at = f"--at={timestamp(cluster.clock.now() + timedelta(seconds=seconds))}"
+    planned, done = restore(at), restore(at, "--yes")
+    assert (planned.code, done.code) == (0, 0)
+    assert ["is in the future" in str(one) for one in (planned.said, planned.warnings, done.warnings)] == [
+        is_warned
+    ] * 3

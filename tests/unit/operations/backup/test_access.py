@@ -1,0 +1,87 @@
+"""A restore names all access that it adds, and never brings back a login whose password was in a secret."""
+
+import pytest
+
+from tests.unit.operations.backup import test_plan
+from tests.unit.operations.backup.printed import run_restore
+from tests.unit.operations.backup.test_plan import back_up
+
+cluster, broker, restore = test_plan.cluster, test_plan.broker, test_plan.restore
+
+
+def user(name, *tags):
+    return {"name": name, "tags": list(tags), "password_hash": "secret"}
+
+
+def permission(name):
+    return {"vhost": "shop", "user": name, "configure": "", "write": "^a", "read": ".*"}
+
+
+def delete_after_backup(cluster, **sections):
+    cluster.definitions |= sections
+    at = back_up(cluster)
+    cluster.definitions |= {name: [] for name in sections}
+    return at
+
+
+@pytest.mark.usefixtures("restore")
+def test_the_plan_and_the_result_list_every_permission_apart(cluster):
+    names = [f"app{number:02}" for number in range(12)]
+    cluster.definitions["users"] = [user(name) for name in names]
+    at = delete_after_backup(cluster, permissions=[permission(name) for name in names])
+    listed = "".join(f'  permissions: shop {name} (configure "", write "^a", read ".*")\n' for name in names)
+
+    planned = run_restore(at, "--from=backups").stdout
+    assert f"Will give access:\n{listed}" in planned
+    assert planned.count("app00") == 1
+    assert "nothing is missing" not in planned
+    assert "Gave access" not in planned
+
+    assert f"Gave access:\n{listed}" in run_restore(at, "--from=backups", "--yes").stdout
+    assert "access" not in run_restore(at, "--from=backups", "--yes").stdout
+
+
+def test_every_kind_of_access_is_named_without_its_secrets_unless_it_was_refused(cluster, broker, restore):
+    broker.list_if_offered = lambda _: []  # no queue holds dead letters
+    components = ("federation-upstream", "federation-upstream-set", "shovel", "vhost-limits")
+    policies = {"linked": {"federation-upstream-set": "all"}, "plain": {"alternate-exchange": "x"}}
+    at = delete_after_backup(
+        cluster,
+        users=[user("former", "administrator")],
+        policies=[{"vhost": "shop", "name": name, "pattern": "^x", "definition": policies[name]} for name in policies],
+        parameters=[{"vhost": "shop", "component": one, "name": "x", "value": {"uri": "secret"}} for one in components],
+        topic_permissions=[{"vhost": "shop", "user": "former", "exchange": "events", "write": "", "read": "^eu"}],
+        permissions=[permission("former")],
+    )
+    expected = [
+        "users: former (with the password that it had then; tags: administrator)",
+        "policies: shop linked (starts federation links)",
+        *(f"parameters: shop {one} x" for one in components[:3]),
+        'topic_permissions: shop former events (write "", read "^eu")',
+        'permissions: shop former (configure "", write "^a", read ".*")',
+    ]
+    assert restore(at, "--force").access == expected
+
+    broker.refused = {"permissions"}
+    done = restore(at, "--force", "--yes")
+    assert (done.code, done.access) == (4, expected[:-1])
+
+
+@pytest.mark.parametrize("flags", ["", "--force", "--force --vhost=shop --into=copy"])
+@pytest.mark.parametrize("is_replaced", [False, True])
+@pytest.mark.parametrize("kept", [[""], ["-2"], []])
+def test_a_revoked_login_of_a_managed_user_never_returns(cluster, restore, kept, is_replaced, flags):
+    def logins(suffixes):
+        tags = {"administrator": "administrator", "monitoring": "monitoring", "app": "managed:mq"}
+        return [user(name + suffix, tags[name]) for name in tags for suffix in suffixes]
+
+    saved = logins(["", "-2"])
+    at = delete_after_backup(cluster, users=saved, permissions=[permission(one["name"]) for one in saved])
+    if is_replaced:
+        cluster.start("new")
+    cluster.definitions["users"] = logins(kept)
+
+    assert restore(at, *flags.split(), "--definitions-only", "--yes").code == 0
+    assert cluster.definitions["users"] == logins(kept)
+    permitted = {one["user"] for one in cluster.definitions["permissions"]}
+    assert permitted == {name + suffix for name in ("administrator", "monitoring") for suffix in kept}
