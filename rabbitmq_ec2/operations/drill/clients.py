@@ -136,12 +136,20 @@ def read_backlog(endpoint: Endpoint, name: str, ledger: Ledger) -> None:
                     if method and method.delivery_tag and body:
                         ledger.deliver(0, BODY.unpack_from(body)[0], time.time(), method.redelivered)
                         channel.basic_ack(method.delivery_tag)
+                    if not method and type_of(name) == STREAM and not _has_read_newest(ledger):
+                        sys.stderr.write(f"{name} is silent before its end, so the next node is tried\n")
+                        break
                     if not method or not len(undelivered(ledger.used())):
                         ledger.unserved[0] = False
                         return
         except (pika.exceptions.AMQPError, OSError) as error:
             sys.stderr.write(f"{name} cannot be read: {error!r}\n")
         time.sleep(1)
+
+
+def _has_read_newest(ledger: Ledger) -> bool:
+    """The last confirm came after the recovery, so no power cut can have taken that message."""
+    return int(ledger.confirmed.argmax()) not in undelivered(ledger)
 
 
 def main() -> None:

@@ -6,6 +6,7 @@ from typing import Any
 
 from rabbitmq_ec2.operations.drill.accounting import History
 from rabbitmq_ec2.operations.drill.catalog import Drill
+from rabbitmq_ec2.operations.drill.clients import STREAM
 from rabbitmq_ec2.operations.drill.cluster import Mark
 from rabbitmq_ec2.operations.drill.faults import Options
 from rabbitmq_ec2.operations.drill.traffic import BALANCED, DIRECT
@@ -56,7 +57,7 @@ class Result:
         return timeline(self.accounts, self.samples, self.marks, self.began, self.ended)
 
     def by_type(self) -> dict[str, dict[str, int]]:
-        """Confirmed messages by queue type. `unreadable`: their queue took no consumer, so they may still exist."""
+        """Confirmed messages by queue type. `unreadable`: their queue could not be read, so they may still exist."""
         confirmed = sum(account.confirmed for account in self.accounts.values())
         return {"quorum": {"confirmed": confirmed, "lost": self.lost, "unreadable": 0}} | {
             kind: {"confirmed": account.confirmed, "lost": account.lost, "unreadable": account.waiting}
@@ -85,6 +86,15 @@ class Result:
             for kind, found in self.accounts.items():
                 if (share := self.share_of_rate(found)) < wanted:
                     self.failures.append(f"{share:.0%} of the usual confirmations, {wanted:.0%} wanted ({kind})")
+        if stream := self.other_types.get(STREAM):
+            self._judge_stream(stream)
+
+    def _judge_stream(self, stream: History) -> None:
+        """A stream may lose its unsynced tail, but it is replicated, so it must serve again."""
+        if unconfirmed := stream.published - stream.confirmed:
+            self.failures.append(f"the stream does not confirm after the recovery: {unconfirmed} messages unconfirmed")
+        if stream.waiting:
+            self.failures.append(f"the stream cannot be read after the recovery: {stream.waiting} messages unreadable")
 
     def share_of_rate(self, account: History) -> float:
         """Confirmations a second between the first mark and the last, as a share of those before."""

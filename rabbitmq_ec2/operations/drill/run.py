@@ -50,6 +50,8 @@ def run_drill(
             _wait_flowing(traffic)
             time.sleep(UNDISTURBED)
             _break_and_recover(cluster, result)
+            if result.healthy_after is not None:  # a stream can elect its leader minutes after the quorum queues
+                traffic.wait_for_stream(AFTER_LIMIT)
             time.sleep(UNDISTURBED)
         finally:
             traffic.stop()

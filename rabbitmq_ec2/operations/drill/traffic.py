@@ -108,6 +108,15 @@ class Traffic:
         ledgers = (one.used() for clients in self._sets for one in clients.ledgers.values())
         return all(one.confirmed.max(initial=0) > since for one in ledgers)
 
+    def wait_for_stream(self, seconds: float) -> None:
+        """Wait at most this long for the stream's next confirm. Returns at once without a stream."""
+        since = time.time()
+        deadline = time.monotonic() + seconds
+        streams = [one.ledgers[PREFIX + STREAM] for one in self._sets if one.kind == UNSYNCED]
+
+        while time.monotonic() < deadline and any(one.used().confirmed.max(initial=0) <= since for one in streams):
+            time.sleep(0.5)
+
     def stop(self) -> None:
         """End the publishing, let what is under way arrive, end the clients."""
         self._stopped_at = time.time()

@@ -51,10 +51,19 @@ def test_a_loss_is_a_failure_of_both_kinds_of_client() -> None:
     ]
 
 
-def test_classic_queues_and_streams_are_reported_by_type_and_fail_nothing() -> None:
+def test_a_stream_may_lose_its_tail_but_must_confirm_again() -> None:
+    lossy = result(lost=True).accounts[DIRECT]
+    dead = replace(lossy, published=45, lost=0, waiting=40)
+    assert judged(replace(result(), other_types={"classic": dead, "stream": lossy})).failures == []
+    assert judged(replace(result(), other_types={"stream": replace(lossy, published=45)})).failures == [
+        "the stream does not confirm after the recovery: 5 messages unconfirmed"
+    ]
+
+
+def test_losses_are_reported_by_type_and_an_unreadable_stream_fails() -> None:
     lossy = result(lost=True).accounts[DIRECT]
     found = judged(replace(result(), other_types={"classic": lossy, "stream": replace(lossy, lost=0, waiting=40)}))
-    assert found.failures == []
+    assert found.failures == ["the stream cannot be read after the recovery: 40 messages unreadable"]
     assert "| quorum 0 of 80; classic 1 of 40; stream 0 of 40, 40 unreadable |" in markdown([found])
     assert found.as_dict()["queue_types"]["classic"] == {"confirmed": 40, "lost": 1, "unreadable": 0}
     assert set(found.as_dict()["clients"]) == {DIRECT, BALANCED}
