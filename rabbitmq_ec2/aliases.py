@@ -190,6 +190,7 @@ RENAMED = {
     "node.tasks.enable_migration_plugins": {"LendPlugins": "EnableMigrationPlugins"},
     "node.tasks.heal_partition": {"EndSplit": "HealPartition"},
     "node.tasks.suspend_clients": {"TurnClientsAway": "SuspendClients"},
+    "operations.migrate.file.model": {"stem": "operations.migrate.clusters.connection_names:stem"},
     "operations.migrate.procedure.leftovers": {"remains": "leftovers"},
     "operations.migrate.plan.progress": {"Standing": "Progress", "standing": "progress"},
     "operations.migrate.plan.waves": {"Battery": "Wave", "batteries": "waves"},

@@ -19,11 +19,13 @@ from rabbitmq_ec2.operations.migrate.cli.switch_commands import (
 )
 from rabbitmq_ec2.operations.migrate.cli.wave_commands import abort, back, run, status, verify
 from rabbitmq_ec2.operations.migrate.clusters.sides import open_side
+from rabbitmq_ec2.operations.migrate.clusters.view import look
 from rabbitmq_ec2.operations.migrate.definitions import topology as topologies
 from rabbitmq_ec2.operations.migrate.file.model import Cluster, input_files, schema_text
 from rabbitmq_ec2.operations.migrate.plan.draft import Draft
 from rabbitmq_ec2.operations.migrate.plan.numbering import current_plan
 from rabbitmq_ec2.operations.migrate.plan.report import as_csv, as_page, as_table, check_before
+from rabbitmq_ec2.operations.migrate.plan.shared_users import shared_users
 from rabbitmq_ec2.operations.migrate.preflight.checks import CHECKS
 from rabbitmq_ec2.operations.migrate.preflight.connectivity import reachable
 from rabbitmq_ec2.operations.migrate.preflight.facts import read_case
@@ -149,6 +151,8 @@ def plan(
     console.print(as_table(found))
     for wave in found:
         console.print(f"Before wave {wave.number}: {check_before(found, wave)}", soft_wrap=True)
+    for finding in shared_users(migration, found, look(sides.source)):
+        console.print(f"Note: {finding.what}. {finding.remedy}", soft_wrap=True)
     if csv:
         text = as_csv(found)
         _write(csv, text if text.isascii() else f"\ufeff{text}")  # Excel needs the mark to recognize UTF-8

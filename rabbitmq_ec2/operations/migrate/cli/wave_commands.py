@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from typing import Annotated
 
@@ -24,6 +24,7 @@ from rabbitmq_ec2.operations.migrate.federate.federation import Federation, dema
 from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.plan.numbering import current_plan, keep_plan
 from rabbitmq_ec2.operations.migrate.plan.progress import missing
+from rabbitmq_ec2.operations.migrate.plan.recognition import connections_by_service, lookalikes
 from rabbitmq_ec2.operations.migrate.plan.waves import Wave
 from rabbitmq_ec2.operations.migrate.procedure.abort import return_all
 from rabbitmq_ec2.operations.migrate.procedure.drain import Emptying
@@ -122,7 +123,7 @@ def abort(sheet: Sheet = SHEET, absent: Absent = None) -> None:
 
     # One queue's backlog must not keep the other waves' services on the target.
     while moved := _not_on_source(sides, plan, absent):
-        _return(migration, sides, moved[::-1], absent, awaits_backlog=False)
+        _return(migration, sides, _with_lookalikes(migration, sides, moved[::-1]), absent, awaits_backlog=False)
 
     say = progress_to(False)
     left = return_all(migration, sides, Federation(migration, sides, say), say)
@@ -189,6 +190,18 @@ def _follow_last_time(migration: Migration, sides: Sides, absent: list[str]) -> 
 def _not_on_source(sides: Sides, plan: Sequence[Wave], absent: list[str]) -> list[Wave]:
     source, target = look(sides.source), look(sides.target)
     return [wave for wave in plan if missing(wave, "source", source, target, absent)]
+
+
+def _with_lookalikes(migration: Migration, sides: Sides, waves: Sequence[Wave]) -> list[Wave]:
+    """A consumer's second connection can look like a publisher, whose wave would then wait for an earlier one."""
+    services = migration.services
+    connected = connections_by_service(services, look(sides.target))
+
+    widened = []
+    for wave in waves:
+        others = {one: services[one] for name in wave.services for one in lookalikes(name, connected[name], services)}
+        widened.append(replace(wave, services={**wave.services, **others}))
+    return widened
 
 
 def _return(

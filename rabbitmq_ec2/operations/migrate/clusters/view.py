@@ -2,13 +2,14 @@
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from rabbitmq_ec2.cluster.broker import Broker
+from rabbitmq_ec2.operations.migrate.clusters.connection_names import is_instance_of
 from rabbitmq_ec2.operations.migrate.clusters.queue_state import COLUMNS, Queue
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Side
-from rabbitmq_ec2.operations.migrate.file.model import Service, stem
+from rabbitmq_ec2.operations.migrate.file.model import Service
 
 LOCAL = "none"
 """The user of links and shovels on their own cluster: they use no network there."""
@@ -28,15 +29,21 @@ class Connection:
     vhost: str
     user: str
     name: str
+    address: str = field(default="", compare=False)
+    """RabbitMQ's own name for it, which is unique."""
+    queues: frozenset[str] = field(default=frozenset(), compare=False)
+    """The queues that it consumes. Only a View's connections have them."""
 
     def belongs_to(self, name: str, service: Service) -> bool:
-        """Whether this is a connection of the service."""
+        """Whether its name and user fit the service. They can fit several (plan/recognition.py)."""
         if self.vhost != service.vhost:
             return False
         if service.user and self.user != service.user:
             return False
         if service.connection or not service.user:
-            return stem(self.name) == (service.connection or name) or (not service.connection and self.user == name)
+            return is_instance_of(self.name, service.connection or name) or (
+                not service.connection and self.user == name
+            )
         return True
 
     @classmethod
@@ -44,7 +51,7 @@ class Connection:
         """As `/api/connections` has it."""
         properties = item.get("client_properties") or {}
         name = item.get("user_provided_name") or properties.get("connection_name") or item["name"]
-        return cls(item.get("vhost", ""), item["user"], str(name))
+        return cls(item.get("vhost", ""), item["user"], str(name), item["name"])
 
     @property
     def is_ours(self) -> bool:
@@ -72,7 +79,7 @@ class View:
     """The queues that have an exclusive consumer."""
 
     def of(self, name: str, service: Service) -> list[Connection]:
-        """The service's connections."""
+        """The connections whose name and user fit the service."""
         return [connection for connection in self.connections if connection.belongs_to(name, service)]
 
 
@@ -84,16 +91,22 @@ def look(side: Side) -> View:
         item["name"]: Connection.of(item) for item in side.broker.get("connections", list) if item.get("user")
     }
 
+    listed = side.broker.get("consumers", list)
+    for item in listed:
+        address = (item.get("channel_details") or {}).get("connection_name")
+        if known := connections.get(address):
+            connections[address] = replace(known, queues=known.queues | {item["queue"]["name"]})
+
     consumers: dict[Place, list[Connection]] = {}
     shoveled: set[Place] = set()
     relayed: set[Place] = set()
     locked: set[Place] = set()
-    for item in side.broker.get("consumers", list):
+    for item in listed:
         place = _place(item["queue"])
         # A new consumer is listed before its channel is.
         details = item.get("channel_details") or {}
         unknown = Connection(place[0], details.get("user") or "", details.get("connection_name") or "a new client")
-        connection = connections.get(details.get("connection_name"), unknown)
+        connection = connections.get(details.get("connection_name")) or replace(unknown, queues=frozenset({place[1]}))
 
         has_shovel_priority = (item.get("arguments") or {}).get("x-priority") == SHOVEL_PRIORITY
         if has_shovel_priority and (connection.is_ours or not connection.user):

@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -168,14 +167,6 @@ def schema_text() -> str:
         **Migration.model_json_schema(by_alias=True),
     }
     return json.dumps(schema, indent=2, ensure_ascii=False) + "\n"
-
-
-_INSTANCE = re.compile(r"([-_.:@/#\s]+(?=[^-_.:@/#\s]*\d)[0-9a-zA-Z]+)+$")
-
-
-def stem(connection_name: str) -> str:
-    """A connection's name without the suffix that identifies an instance: `billing` for `billing-7f9c-x2k`."""
-    return _INSTANCE.sub("", connection_name.partition("->")[0].strip()) or connection_name
 
 
 def _a_cluster_is_named_in_one_way(migration: Migration) -> Iterator[Violation]:

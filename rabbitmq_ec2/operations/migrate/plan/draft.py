@@ -1,17 +1,19 @@
 """A first sheet, drafted from who is connected to the source, what they consume and where they publish."""
 
+import json
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
 from typing import Any
 
 import yaml
 
 from rabbitmq_ec2.cluster.broker import quoted
+from rabbitmq_ec2.operations.migrate.clusters.connection_names import is_default, stem
+from rabbitmq_ec2.operations.migrate.clusters.queue_state import LINK_QUEUE
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Side
-from rabbitmq_ec2.operations.migrate.clusters.view import Place, look, published_by
-from rabbitmq_ec2.operations.migrate.file.model import stem
+from rabbitmq_ec2.operations.migrate.clusters.view import Connection, Place, look, published_by
+from rabbitmq_ec2.operations.migrate.plan.observation import Seen, as_services
 from rabbitmq_ec2.operations.migrate.plan.unmovable import client_queues
 
 SAMPLE_SECONDS = 5.0
@@ -20,40 +22,20 @@ SAMPLE_SECONDS = 5.0
 SCHEMA = "environments/migration.schema.json"
 
 
-@dataclass
-class Seen:
-    """One application, as its connections show it."""
-
-    vhost: str
-    user: str
-    connection: str
-    consumes: set[str] = field(default_factory=set)
-    publishes: set[str] = field(default_factory=set)
-    own_queues: set[str] = field(default_factory=set)
-    """Those of `consumes` that end with their client, and may have another name on the target."""
-    published: list[int] = field(default_factory=list)
-    """Messages that its channels had published by each sample."""
-
-    @property
-    def is_publisher(self) -> bool:
-        """Whether it has published at all."""
-        return any(self.published)
-
-    @property
-    def listed(self) -> set[str]:
-        """The queues for the sheet. Its own are among them only if its entry would be empty otherwise."""
-        lasting = self.consumes - self.own_queues
-        return lasting if lasting or self.is_publisher else self.consumes
-
-
 class Draft:
     """Looks at the source as long as it is told to, and writes down what it has seen."""
 
     def __init__(self, source: Side) -> None:
         self._source = source
-        self.services: dict[str, Seen] = {}
+        self._clients: dict[tuple[str, str, str, frozenset[str]], Seen] = {}
+        self._by_address: dict[str, Seen] = {}
         self._exchanges: dict[Place, list[int]] = {}
         self._samples = 0
+
+    @property
+    def services(self) -> dict[str, Seen]:
+        """The applications seen so far, by their names in the sheet."""
+        return as_services(self._clients.values())
 
     def watch(self, seconds: float, say: Callable[[str], None]) -> None:
         """Sample for so long. Jobs that are not connected meanwhile are not seen."""
@@ -69,25 +51,30 @@ class Draft:
         """Look once."""
         view = look(self._source)
         temporary = client_queues(self._source)
-        for place, consumers in view.consumers.items():
-            for consumer in consumers:
-                seen = self._service(consumer.vhost, consumer.user, consumer.name)
-                seen.consumes.add(place[1])
-                if place in temporary:
-                    seen.own_queues.add(place[1])
+        lasting = view.queues.keys() - temporary
+        self._by_address = {connection.address: self._client(connection, lasting) for connection in view.connections}
+
         totals: Counter[int] = Counter()
         for connection, count in published_by(self._source.broker):
-            if not connection.is_ours:
-                totals[id(self._service(connection.vhost, connection.user, connection.name))] += count
-        for seen in self.services.values():
+            if connection.is_ours:
+                continue
+            client = self._by_address.get(connection.address) or self._client(connection, lasting)
+            totals[id(client)] += count
+        for seen in self._clients.values():
             seen.published += [0] * (self._samples - len(seen.published)) + [totals[id(seen)]]
-        for place, count in view.incoming.items():
-            self._exchanges.setdefault(place, [0] * self._samples).append(count)
+
+        for place in {*view.incoming, *self._exchanges}:
+            self._exchanges.setdefault(place, [0] * self._samples).append(view.incoming.get(place, 0))
         self._samples += 1
 
     def sheet(self, source: Mapping[str, Any], target: Mapping[str, Any]) -> str:
         """The file. What only people know is marked."""
-        self._find_exchanges()
+        self._read_exchanges()
+        services = self.services
+        inferred = [name for name, seen in services.items() if seen.is_publisher and not seen.publishes]
+        for name in inferred:
+            services[name].publishes = self._likely_exchanges(services[name])
+
         lines = [
             f"# yaml-language-server: $schema={SCHEMA}",
             "# Drafted from the source's connections. TODO marks what they do not show: ask the owners.",
@@ -95,12 +82,12 @@ class Draft:
             "longest_delay_hours: 168  # TODO the longest delay that any producer uses",
             "services:",
         ]
-        for name, seen in sorted(self.services.items()):
+        for name, seen in sorted(services.items()):
             lines += [
                 f"  {_text(name)}:",
                 "    owner: TODO",
                 f"    vhost: {_text(seen.vhost)}",
-                *self._told_by(name, seen),
+                *self._told_by(name, seen, services),
             ]
             if seen.listed:
                 lines += [
@@ -108,50 +95,70 @@ class Draft:
                     "    idempotent: false  # TODO true once duplicates are harmless",
                 ]
             if seen.is_publisher or not seen.consumes:
-                lines.append(f"    publishes: {_list(seen.publishes)}{self._doubt(seen)}")
+                doubt = self._doubt(seen, services) if name in inferred or not seen.publishes else ""
+                lines.append(f"    publishes: {_list(seen.publishes)}{doubt}")
             lines.append("    risk: 3  # TODO 1: nobody would notice an hour without it; 5: customers cannot pay")
         return "\n".join(lines) + "\n"
 
-    def _service(self, vhost: str, user: str, connection: str) -> Seen:
-        """Clients that give no name are told by their user."""
-        name = user if "->" in connection else stem(connection)
-        for key in (name, f"{name}@{vhost}"):
-            seen = self.services.setdefault(key, Seen(vhost, user, "" if "->" in connection else name))
-            if seen.vhost == vhost:
-                return seen
-        raise AssertionError("a name with its virtual host is unique")
+    def _client(self, connection: Connection, lasting: set[Place]) -> Seen:
+        """The record that it shares with the other instances of its kind."""
+        name = "" if is_default(connection.name) else stem(connection.name)
+        queues = frozenset(queue for queue in connection.queues if (connection.vhost, queue) in lasting)
 
-    def _told_by(self, name: str, seen: Seen) -> list[str]:
-        if not seen.connection:
-            return [f"    user: {_text(seen.user)}"]
-        return [f"    connection: {_text(seen.connection)}"] if seen.connection != name else []
+        key = (connection.vhost, connection.user, name, queues)
+        seen = self._clients.setdefault(key, Seen(connection.vhost, connection.user, name))
+        seen.consumes |= connection.queues
+        seen.own_queues |= connection.queues - queues
+        return seen
 
-    def _find_exchanges(self) -> None:
-        """RabbitMQ says who publishes where only with `management.rates_mode = detailed`. Else an exchange is ruled out
-        if it took less than the service published meanwhile."""
-        for vhost, exchange in [
-            place for place, counts in self._exchanges.items() if counts[-1] and place[1].strip(".")
-        ]:
-            found = self._source.broker.get(f"exchanges/{quoted(vhost)}/{quoted(exchange)}", dict)
-            for item in found.get("incoming") or ():
-                details = item.get("channel_details") or {}
-                for seen in self.services.values():
-                    if seen.vhost == vhost and details.get("user") == seen.user and not seen.connection:
-                        seen.publishes.add(exchange)
-        for seen in self.services.values():
-            if seen.is_publisher and not seen.publishes:
-                seen.publishes = {
-                    name or "amq.default"
-                    for (vhost, name), counts in self._exchanges.items()
-                    if vhost == seen.vhost and not name.startswith(PREFIX) and _may_hold(counts, seen.published)
-                }
+    def _told_by(self, name: str, seen: Seen, services: Mapping[str, Seen]) -> list[str]:
+        if seen.connection:
+            return [f"    connection: {_text(seen.connection)}"] if seen.connection != name else []
 
-    def _doubt(self, seen: Seen) -> str:
-        if len(seen.publishes) == 1:
-            return ""
-        return (
-            "  # TODO one or more of these" if seen.publishes else "  # TODO it was not seen publishing to an exchange"
-        )
+        logins = [(other.vhost, other.user) for other in services.values() if not other.connection]
+        is_shared = logins.count((seen.vhost, seen.user)) > 1
+        hint = "  # TODO this user has several entries: merge those that are one application" if is_shared else ""
+        return [f"    user: {_text(seen.user)}{hint}"]
+
+    def _read_exchanges(self) -> None:
+        """RabbitMQ says who publishes where only with `management.rates_mode = detailed`."""
+        for vhost in {vhost for vhost, _ in self._exchanges}:
+            for exchange in self._used_exchanges(vhost):
+                path = f"exchanges/{quoted(vhost)}/{quoted(exchange)}"
+                if not (exchange.strip(".") and self._source.broker.has(path)):
+                    continue
+
+                for item in self._source.broker.get(path, dict).get("incoming") or ():
+                    address = (item.get("channel_details") or {}).get("connection_name", "")
+                    if client := self._by_address.get(address):
+                        client.publishes.add(exchange)
+
+    def _used_exchanges(self, vhost: str) -> dict[str, list[int]]:
+        """The exchanges that have ever taken a message, with their totals at each sample."""
+        return {
+            name or "amq.default": counts
+            for (its_vhost, name), counts in self._exchanges.items()
+            if its_vhost == vhost and counts[-1] and not name.startswith((PREFIX, LINK_QUEUE))
+        }
+
+    def _active_exchanges(self, vhost: str) -> set[str]:
+        return {name for name, counts in self._used_exchanges(vhost).items() if counts[-1] > min(counts)}
+
+    def _likely_exchanges(self, seen: Seen) -> set[str]:
+        """Those that can have taken all of its messages. If there is none, it publishes to several."""
+        used = self._used_exchanges(seen.vhost)
+        sufficient = {name for name, counts in used.items() if _may_hold(counts, seen.published)}
+        return sufficient or self._active_exchanges(seen.vhost) or set(used)
+
+    def _doubt(self, seen: Seen, services: Mapping[str, Seen]) -> str:
+        if not seen.publishes:
+            return "  # TODO it was not seen publishing to an exchange"
+
+        doubts = ["one or more of these"] if len(seen.publishes) > 1 else []
+        explained = {name for other in services.values() if other.vhost == seen.vhost for name in other.publishes}
+        if unexplained := self._active_exchanges(seen.vhost) - explained:
+            doubts.append(f"perhaps also {json.dumps(sorted(unexplained))}, whose publishers are unknown")
+        return f"  # TODO {'; '.join(doubts)}" if doubts else ""
 
 
 def _may_hold(exchange: list[int], published: list[int]) -> bool:

@@ -10,7 +10,9 @@ from typing import Any
 
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger
+from rabbitmq_ec2.operations.migrate.clusters.view import look
 from rabbitmq_ec2.operations.migrate.file.model import Migration
+from rabbitmq_ec2.operations.migrate.plan.recognition import indistinguishable
 from rabbitmq_ec2.operations.migrate.plan.unmovable import find_ties
 from rabbitmq_ec2.operations.migrate.plan.waves import Wave, feeds, waves
 
@@ -51,4 +53,5 @@ def _kept_groups(sides: Sides) -> list[Sequence[str]] | None:
 
 def _tied_groups(migration: Migration, sides: Sides, bindings: Bindings) -> list[Sequence[str]]:
     ties = find_ties(migration, sides.source, bindings)
-    return [*sorted({tuple(tie.services) for tie in ties if tie.readers and tie.writers})]
+    tied = {tuple(tie.services) for tie in ties if tie.readers and tie.writers}
+    return [*sorted(tied.union(indistinguishable(migration.services, look(sides.source))))]

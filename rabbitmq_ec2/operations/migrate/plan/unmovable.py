@@ -7,9 +7,9 @@ from typing import Any, Literal
 from rabbitmq_ec2.operations.migrate.clusters.sides import Side
 from rabbitmq_ec2.operations.migrate.clusters.view import Place, View, look
 from rabbitmq_ec2.operations.migrate.file.model import Migration
+from rabbitmq_ec2.operations.migrate.plan.recognition import SERVER_NAMED as SERVER_NAMED
+from rabbitmq_ec2.operations.migrate.plan.recognition import owners
 from rabbitmq_ec2.operations.migrate.plan.waves import feeds
-
-SERVER_NAMED = "amq.gen-"
 
 Kind = Literal["stream", "subscription", "replies"]
 
@@ -69,9 +69,4 @@ def find_ties(migration: Migration, source: Side, bindings: Sequence[Mapping[str
 
 
 def _connected_readers(migration: Migration, view: View, queue: Place) -> set[str]:
-    return {
-        name
-        for consumer in view.consumers.get(queue, ())
-        for name, service in migration.services.items()
-        if consumer.belongs_to(name, service)
-    }
+    return {name for consumer in view.consumers.get(queue, ()) for name in owners(consumer, migration.services)}

@@ -6,7 +6,7 @@ source. Services that form a cycle, share a queue or are tied (unmovable.py) mov
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 from rabbitmq_ec2.operations.migrate.clusters.view import Place
@@ -23,6 +23,8 @@ class Wave:
     services: Mapping[str, Service]
     fed: frozenset[Place] = frozenset()
     """The queues that receive what the wave's services publish."""
+    all_services: Mapping[str, Service] = field(default_factory=dict, compare=False, repr=False)
+    """Those of every wave, which are needed to tell whose a connection is."""
 
     def queues(self) -> list[Place]:
         """The queues that the wave's services consume."""
@@ -50,7 +52,12 @@ def waves(migration: Migration, feeds: Iterable[tuple[Place, Place]], tied: Iter
             current = {}
         current |= {name: rest[name] for name in group}
     return [
-        Wave(number, services, frozenset(queue for exchange, queue in feeds if exchange in _published(services)))
+        Wave(
+            number,
+            services,
+            frozenset(queue for exchange, queue in feeds if exchange in _published(services)),
+            migration.services,
+        )
         for number, services in enumerate([*found, *([current] if current else [])], 1)
     ]
 

@@ -11,6 +11,8 @@ from rabbitmq_ec2.operations.migrate.clusters.view import Place
 from rabbitmq_ec2.operations.migrate.definitions.topology import MANUALLY, RETYPED
 from rabbitmq_ec2.operations.migrate.federate.link_queues import PLUGIN_TYPE
 from rabbitmq_ec2.operations.migrate.plan.progress import strangers
+from rabbitmq_ec2.operations.migrate.plan.recognition import candidates
+from rabbitmq_ec2.operations.migrate.plan.shared_users import shared_users
 from rabbitmq_ec2.operations.migrate.plan.unmovable import SERVER_NAMED, ends_with_client
 from rabbitmq_ec2.operations.migrate.plan.waves import downstream, feeds, too_early
 from rabbitmq_ec2.operations.migrate.preflight.facts import Case, Finding, Severity
@@ -197,21 +199,33 @@ def idempotent_consumers(case: Case) -> Iterator[Finding]:
 def roles(case: Case) -> Iterator[Finding]:
     """No service does more than its sheet says: it would move at the wrong time, and its queue would not be watched."""
     short_lived = {(item["vhost"], item["name"]) for item in case.queues if _is_short_lived(item)}
-    for name, service in case.migration.services.items():
-        for (vhost, queue), consumers in case.source.consumers.items():
-            if (vhost, queue) in short_lived or (vhost == service.vhost and queue in service.consumes):
-                continue
-            if any(consumer.belongs_to(name, service) for consumer in consumers):
-                text = f"{name} consumes {queue}, and the sheet does not say so"
-                yield Finding("no-go", service.owner, text, "Add it to `consumes`: no other queue is fed and watched.")
-        if not service.publishes and any(connection.belongs_to(name, service) for connection in case.publishers):
-            text = f"{name} has published, and the sheet names no exchange"
-            yield Finding("unknown", service.owner, text, "Add it to `publishes`, unless it only answers requests.")
+    sheet = case.migration.services
+
+    def who(names: Sequence[str]) -> str:
+        return ", ".join(sorted({sheet[name].owner for name in names}))
+
+    for place, consumers in case.source.consumers.items():
+        for names in sorted({tuple(candidates(consumer, sheet)) for consumer in consumers}):
+            is_listed = any(place[1] in sheet[name].consumes for name in names)
+            if names and not is_listed and place not in short_lived:
+                text = f"{' or '.join(names)} consumes {place[1]}, and the sheet does not say so"
+                yield Finding("no-go", who(names), text, "Add it to `consumes`: no other queue is fed and watched.")
+
+    addresses = {connection.address for connection in case.publishers}
+    publishers = [connection for connection in case.source.connections if connection.address in addresses]
+    for names in sorted({tuple(candidates(connection, sheet)) for connection in publishers}):
+        if names and not any(sheet[name].publishes for name in names):
+            text = f"{' or '.join(names)} has published, and the sheet names no exchange"
+            yield Finding("unknown", who(names), text, "Add it to `publishes`, unless it only answers requests.")
+
+    yield from shared_users(case.migration, case.plan, case.source)
 
 
 def services(case: Case) -> Iterator[Finding]:
     """The sheet says what the brokers see."""
     known = {(item["vhost"], item["name"]) for item in case.definitions["exchanges"]}
+    connections = (*case.source.connections, *case.target.connections)
+    connected = {name for connection in connections for name in candidates(connection, case.migration.services)}
     for name, service in case.migration.services.items():
         for queue in service.consumes:
             place = (service.vhost, queue)
@@ -228,7 +242,7 @@ def services(case: Case) -> Iterator[Finding]:
             if (service.vhost, exchange) not in known and not exchange.startswith("amq."):
                 text = f"{name} publishes to {exchange}, which the source lacks"
                 yield Finding("no-go", service.owner, text, "Correct the sheet.")
-        if not (case.source.of(name, service) or case.target.of(name, service)):
+        if name not in connected:
             text = f"no connection of {name} was identified by name or user"
             remedy = (
                 "Give `connection` or `user` in the sheet. Is it a job that runs at other times? Then `run --absent`."

@@ -15,7 +15,8 @@ from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger
 from rabbitmq_ec2.operations.migrate.clusters.view import Place, View, look
 from rabbitmq_ec2.operations.migrate.federate.federation import Federation
 from rabbitmq_ec2.operations.migrate.file.model import Migration
-from rabbitmq_ec2.operations.migrate.plan.progress import missing, strangers
+from rabbitmq_ec2.operations.migrate.plan.progress import missing
+from rabbitmq_ec2.operations.migrate.plan.recognition import owners
 from rabbitmq_ec2.operations.migrate.plan.waves import Wave
 from rabbitmq_ec2.operations.migrate.shovel.inlets import Inlets
 from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovels
@@ -130,8 +131,8 @@ def leftovers(
         for wave in plan
         for name, why in missing(wave, "target", source, target, absent).items()
     ]
-    queues = migration.queues()
-    left += [f"{name} is connected to the source" for name in sorted(strangers(queues, migration.services, source))]
+    unowned = {connection.name for connection in source.connections if not owners(connection, migration.services)}
+    left += [f"{name} is connected to the source" for name in sorted(unowned)]
     unchecked: list[str] = []
     left += [
         f"{count} messages wait on the source in {queue} ({vhost})"

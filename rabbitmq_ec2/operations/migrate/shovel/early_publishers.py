@@ -10,6 +10,7 @@ from rabbitmq_ec2.cluster import listings
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Sides
 from rabbitmq_ec2.operations.migrate.clusters.view import Place, View
 from rabbitmq_ec2.operations.migrate.file.model import Migration
+from rabbitmq_ec2.operations.migrate.plan.recognition import connections_by_service
 from rabbitmq_ec2.operations.migrate.plan.waves import feeds
 
 
@@ -45,7 +46,8 @@ class EarlyPublishers:
         ]
 
     def _fed_on(self, target: View) -> set[Place]:
-        moved = [one for name, one in self._migration.services.items() if target.of(name, one)]
+        connected = connections_by_service(self._migration.services, target)
+        moved = [one for name, one in self._migration.services.items() if connected[name]]
         return self._fed_by({(one.vhost, exchange) for one in moved for exchange in one.publishes})
 
     def _fed_by(self, exchanges: Collection[Place]) -> set[Place]:

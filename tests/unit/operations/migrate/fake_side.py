@@ -60,3 +60,16 @@ def queue(name: str, messages: int = 0, **more: Any) -> dict[str, Any]:
 def consumer(queue_name: str, user: str = "app") -> dict[str, Any]:
     """As `/api/consumers` has it."""
     return {"queue": {"vhost": "/", "name": queue_name}, "channel_details": {"user": user, "connection_name": user}}
+
+
+def connect(api: FakeApi, *queues: str, user: str = "app", name: str = "", published: int = 0, **more: Any) -> str:
+    """Add a client with one channel that consumes these queues. Returns its address."""
+    address = f"10.0.0.1:{40000 + len(api.lists['channels'])} -> 10.0.0.2:5672"
+    api.lists["connections"].append({"name": address, "user": user, "vhost": "/", "user_provided_name": name, **more})
+    api.lists["channels"].append({"connection_details": {"name": address}, "message_stats": {"publish": published}})
+    api.lists["consumers"] += [{"queue": queue(one), "channel_details": {"connection_name": address}} for one in queues]
+    return address
+
+
+def disconnect_all(api: FakeApi) -> None:
+    api.lists |= {"connections": [], "channels": [], "consumers": []}

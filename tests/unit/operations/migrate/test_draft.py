@@ -4,11 +4,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from rabbitmq_ec2.operations.migrate.file.model import load_migration
 from rabbitmq_ec2.operations.migrate.plan.draft import Draft
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
-from tests.unit.operations.migrate.fake_side import FakeApi, consumer, queue
+from tests.unit.operations.migrate.fake_side import FakeApi, connect, consumer, queue
 
 
 def _source(published: int, exchanges: dict[str, int]) -> dict[str, Any]:
@@ -63,3 +64,46 @@ def test_a_publisher_of_which_nothing_is_known_must_be_filled_in(tmp_path: Path)
     file.write_text(draft.sheet({"environment": "old"}, {"environment": "production"}))
     with pytest.raises(EnvironmentErrors, match="it neither consumes nor publishes"):
         load_migration(file)
+
+
+def drafted(api, *later):
+    draft = Draft(api.side("source"))
+    for lists in ({}, *later):
+        api.lists |= lists
+        draft.sample()
+    return yaml.safe_load(draft.sheet({}, {}))["services"]
+
+
+def test_spring_boot_applications_are_told_apart_by_their_users():
+    api = FakeApi(queues=[queue("a"), queue("b")])
+    connect(api, "a", user="billing", name="rabbitConnectionFactory#1a2b3c4d:0")
+    connect(api, "b", user="mail", name="rabbitConnectionFactory#abcdef:0")
+    connect(api, user="mail", name="rabbitConnectionFactory.publisher#77af:0")
+
+    assert {name: one["consumes"] for name, one in drafted(api).items()} == {"billing": ["a"], "mail": ["b"]}
+
+
+def test_the_consumers_of_a_shared_user_are_told_apart_by_their_queues():
+    api = FakeApi(queues=[queue(name) for name in "abc"])
+    for queues in ("a", "b", "ab", "c", "c"):
+        connect(api, *queues)
+    connect(api, published=5)
+
+    assert {name: one.get("consumes") for name, one in drafted(api).items()} == {
+        "a": ["a", "b"],
+        "c": ["c"],
+        "app": None,
+    }
+
+
+def test_a_publisher_to_several_exchanges_gets_those_that_were_active():
+    first, *later = (_source(400 * n, {**dict.fromkeys("abcd", 100 * n), "idle": 9}) for n in range(5))
+
+    assert drafted(FakeApi(**first), *later)["shop"]["publishes"] == list("abcd")
+
+
+def test_detailed_statistics_name_the_exchanges_of_a_named_connection():
+    api = FakeApi(**_source(5, {"orders": 5, "busy": 900}))
+    api.lists["exchanges/%2F/orders"] = {"incoming": [{"channel_details": {"connection_name": "c", "user": "app"}}]}
+
+    assert drafted(api)["shop"]["publishes"] == ["orders"]

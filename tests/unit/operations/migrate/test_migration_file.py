@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from rabbitmq_ec2.operations.migrate.file.model import load_migration, schema_text, stem
+from rabbitmq_ec2.operations.migrate.clusters.connection_names import stem
+from rabbitmq_ec2.operations.migrate.file.model import load_migration, schema_text
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
 
 SIDE = "{management: 'http://HOST:15672', amqp: 'amqp://HOST:5672', user: admin, password_file: pw}"
@@ -58,6 +59,11 @@ def test_a_cluster_is_named_by_environment_or_by_addresses(tmp_path: Path) -> No
         ("billing", "billing"),
         ("billing-reports-1", "billing-reports"),
         ("orders@host12", "orders"),
+        ("shop-7f9c6d5b8-xkqzp", "shop"),
+        ("shop-bfdcbdcfb-xkqzp:1", "shop"),
+        ("shop-xkqzp", "shop"),
+        ("shop-admin", "shop-admin"),
+        ("sync-mssql-7f9c6d5b8-xk2zp", "sync-mssql"),
     ],
 )
 def test_instances_of_a_service_are_told_by_what_their_names_have_in_common(connection: str, service: str) -> None:
