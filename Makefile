@@ -171,8 +171,8 @@ drill-changes: ## test live changes and every alarm, in separate labs
 	@.venv/bin/pytest -q -x -m drill tests/lab --ignore tests/lab/clients --deselect tests/lab/apart/test_qualify.py --ignore-glob '*/test_migration*.py'
 
 drill-migration: ## test migration with a new seed, old sources (needs micromamba), rollback, and 60 services with a node loss
-	@./setup.sh lab
-	@.venv/bin/pytest -q -s -x -m drill tests/lab/apart/test_migration*.py tests/lab/test_migration_drill.py
+	@./setup.sh clients
+	@.venv/bin/pytest -q -s -x -m drill tests/lab/apart/test_migration*.py tests/lab/test_migration*.py
 
 LOCK := .venv/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
     --no-annotate --no-emit-package pip --custom-compile-command "make requirements" pyproject.toml

@@ -17,6 +17,7 @@ features() ->
      {[safeguard_reconnects], "A worker that ignores basic.cancel gets no more messages after a consumer timeout."},
      {[safeguard_reports], "The crash report of a large process can exhaust the node's memory."},
      {[safeguard_watchdog], "A shared process that RabbitMQ has given up on stays down until the broker restarts."},
+     {[source_connection_api], "A migration's preflight cannot say why a node does not reach the source."},
      {[vhost_budget, vhost_client_limits, vhost_retained_limit],
       "The teams' max_bytes, max_channels, max_consumers and limits on retained messages are not enforced."}].
 

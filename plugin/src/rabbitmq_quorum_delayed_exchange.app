@@ -20,7 +20,7 @@
              safeguard_registration, safeguard_replicas, safeguard_reports, safeguard_settlements, safeguard_stomp,
              safeguard_supervisors, safeguard_timeout_reports, safeguard_timeouts,
              safeguard_timers, safeguard_transactions, safeguard_values, safeguard_watchdog, safeguard_workers,
-             vhost_budget, vhost_client_limits, vhost_retained_limit]},
+             source_connection_api, vhost_budget, vhost_client_limits, vhost_retained_limit]},
   {registered, [delayed_exchange_manager, plugin_parts, quorum_failover, quorum_repair, safeguard_dead_letters,
                 safeguard_reconnects, safeguard_watchdog]},
   {applications, [kernel, stdlib, rabbit_common, rabbit]},

@@ -3,11 +3,8 @@
 In a lab of its own, which may stand beside another.
 """
 
-import json
-import socket
-import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -18,14 +15,13 @@ from examples.fleet.rehearsal import with_everything_that_happens
 from rabbitmq_ec2.lab.control import ask
 from rabbitmq_ec2.lab.images.debian import OLD_DEBIAN
 from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.network import call_in_namespace
 from rabbitmq_ec2.lab.paths import LabPaths, cache_directory
-from rabbitmq_ec2.lab.system import run
 from rabbitmq_ec2.operations.clients.nodes import read_nodes
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab.amqp_client import connected
 from tests.lab.apart.brokers import AMQP, API, PORTS, plain_brokers
 from tests.lab.deployed import Lab, make
+from tests.lab.forwarding import forwarded, router_address
 from tests.lab.migration import move_fleet, side_of
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
@@ -59,50 +55,14 @@ def lose_a_node(lab: Lab) -> None:
     ask(lab.paths, "kill", instance_id=read_nodes(lab.deployment)[0].instance_id, replace_after=0)
 
 
-@contextmanager
-def forwarded(namespace: str, port: int) -> Iterator[None]:
-    """What connects to this port of loopback gets the same port inside the VPC."""
-
-    def pump(source: socket.socket, target: socket.socket) -> None:
-        with suppress(OSError):
-            while data := source.recv(65536):
-                target.sendall(data)
-        for end in (source, target):
-            with suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
-
-    def accept() -> None:
-        with suppress(OSError):
-            while True:
-                client, _ = listener.accept()
-                try:
-                    server = call_in_namespace(namespace, partial(socket.create_connection, ("127.0.0.1", port), 5))
-                except OSError:
-                    client.close()
-                    continue
-                server.settimeout(None)
-                for ends in ((client, server), (server, client)):
-                    threading.Thread(target=pump, args=ends, daemon=True).start()
-
-    with socket.create_server(("127.0.0.1", port), backlog=200) as listener:
-        threading.Thread(target=accept, daemon=True).start()
-        yield
-        listener.shutdown(socket.SHUT_RDWR)
-
-
 def test_sixty_services_move_and_a_node_is_lost(target: Lab, changed_project: Path, tmp_path: Path) -> None:
     """The old cluster stands in the VPC, where the new one's nodes reach it."""
     vpc = target.paths.vpc_namespace
-    [router, *_] = [
-        address["local"]
-        for link in json.loads(run(["ip", "-n", vpc, "-json", "-4", "address"]).stdout)
-        if link["ifname"].startswith("br-")
-        for address in link["addr_info"]
-    ]
+    router = router_address(vpc)
     with ExitStack() as stack:
         image = ensure_image(cache_directory(), OLD_DEBIAN)
         for kind in (AMQP, API):
-            stack.enter_context(forwarded(vpc, kind + PORTS * CLUSTER + 1))
+            stack.enter_context(forwarded(kind + PORTS * CLUSTER + 1, into=vpc))
         source = stack.enter_context(
             plain_brokers(image, tmp_path / "old", 1, plugins=(), cluster=CLUSTER, namespace=vpc)
         )

@@ -4,6 +4,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
 from rabbitmq_ec2.lab.images.apt import debian_mirror
@@ -29,14 +30,21 @@ management.tcp.port = {api}
 """
 
 
+@dataclass
 class OldBrokers(Brokers):
     """`root` has the programs in lib/erlang and lib/rabbitmq/sbin."""
+
+    settings: str = ""
+    """More lines for rabbitmq.conf."""
+    advanced: str = "[]."
 
     def start(self, number: int) -> None:
         home = self.root / f"b{number}"
         home.mkdir()
         nodes = "\n".join(f"cluster_formation.classic_config.nodes.{n} = b{n}@localhost" for n in range(1, number + 1))
-        (home / "rabbitmq.conf").write_text(CONFIGURATION.format(nodes=nodes, api=self.port(API, number)))
+        configuration = CONFIGURATION.format(nodes=nodes, api=self.port(API, number))
+        (home / "rabbitmq.conf").write_text(configuration + self.settings)
+        (home / "advanced.config").write_text(self.advanced)
         (home / "plugins").write_text(f"[{','.join(['rabbitmq_management', *self.plugins])}].")
 
         settings = {
@@ -53,6 +61,7 @@ class OldBrokers(Brokers):
             "RABBITMQ_MNESIA_BASE": f"{home}/data",
             "RABBITMQ_LOG_BASE": str(home),
             "RABBITMQ_CONFIG_FILE": f"{home}/rabbitmq",
+            "RABBITMQ_ADVANCED_CONFIG_FILE": f"{home}/advanced.config",
             "RABBITMQ_ENABLED_PLUGINS_FILE": f"{home}/plugins",
         }
         bound = ["setpriv", "--pdeathsig", "KILL", "unshare", "--pid", "--fork", "--mount-proc", "--kill-child"]
@@ -73,10 +82,10 @@ class OldBrokers(Brokers):
 
 
 @contextmanager
-def old_brokers(version: str, directory: Path, count: int, *, cluster: int) -> Iterator[Brokers]:
+def old_brokers(version: str, directory: Path, count: int, *, cluster: int, plugins=(), **options) -> Iterator[Brokers]:
     """A cluster of that RabbitMQ version until the context ends."""
     root = _from_debian(directory) if version == OF_DEBIAN else _from_conda_forge(version, directory)
-    brokers = OldBrokers(root, 0, (), cluster)
+    brokers = OldBrokers(root, 0, plugins, cluster, **options)
     try:
         for number in range(1, count + 1):
             brokers.count = number

@@ -16,13 +16,13 @@ from rabbitmq_ec2.cluster import limits
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.operations.draft_teams import command
 from rabbitmq_ec2.operations.draft_teams.validation import as_environment
-from rabbitmq_ec2.operations.migrate.cli import commands
+from rabbitmq_ec2.operations.migrate.cli import topology_command
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
 from rabbitmq_ec2.operations.migrate.definitions import policy_matching
 from rabbitmq_ec2.operations.migrate.definitions.topology import compare
 from rabbitmq_ec2.settings.live_settings import declarations
 from tests.unit.operations import policy_oracle as oracle
-from tests.unit.operations.migrate.fake_side import FakeApi
+from tests.unit.operations.migrate.fake_definitions import DefinitionsApi
 
 SEEDS = 60
 CAPS = Queues(max_length=1_000_000, max_length_bytes=10 * 1024**3, delivery_limit=20, max_delayed_messages=1000)
@@ -54,7 +54,7 @@ def our_cluster(*vhosts):
 
 
 def sides_of(source, target):
-    apis = [FakeApi(definitions=one, whoami={"name": "admin"}) for one in (source, target)]
+    apis = [DefinitionsApi(one) for one in (source, target)]
     return Sides(apis[0].side("source"), apis[1].side("target")), apis[1]
 
 
@@ -84,8 +84,8 @@ def migrate(monkeypatch, capsys):
 
     def run(export, target=None):
         sides, api = sides_of(export, target or our_cluster("/"))
-        monkeypatch.setattr(commands, "open_sheet", lambda _: (None, sides))
-        commands.topology(yes=True)
+        monkeypatch.setattr(topology_command, "open_sheet", lambda _: (None, sides))
+        topology_command.topology(yes=True)
         text = capsys.readouterr().out
         assert "the cluster's limits" in text
         sent = [(re.fullmatch("policies/(.+)/(.+)", path), body) for _, path, body in api.calls]
@@ -248,7 +248,7 @@ def test_migrate_adds_no_dead_lettering_that_the_agent_cannot_set_up(migrate):
 
 def test_json_lists_every_name_and_a_draft_counts_the_rest(tmp_path, monkeypatch):
     export = export_of(policies=[policy("cap", "", 0, {"max-length": 5})], queues=[queue(f"q{n}") for n in range(130)])
-    monkeypatch.setattr(commands, "open_sheet", lambda _: (None, sides_of(export, our_cluster("/"))[0]))
+    monkeypatch.setattr(topology_command, "open_sheet", lambda _: (None, sides_of(export, our_cluster("/"))[0]))
     [change] = json.loads(CliRunner().invoke(app, ["migrate", "topology", "--json"]).stdout)["policy_changes"]
     assert (change["what"], len(change["names"])) == ('overflow "drop-head" -> "reject-publish"', 130)
     (file := tmp_path / "export.json").write_text(json.dumps(export))

@@ -1,12 +1,11 @@
 """`python -m operations migrate ...`"""
 
-from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from rabbitmq_ec2.operations.cli import Json, Yes, console, progress_to, show
+from rabbitmq_ec2.operations.cli import Json, console, show
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.cli.switch_commands import (
     SHEET,
@@ -17,10 +16,10 @@ from rabbitmq_ec2.operations.migrate.cli.switch_commands import (
     plugins,
     shovel,
 )
+from rabbitmq_ec2.operations.migrate.cli.topology_command import topology
 from rabbitmq_ec2.operations.migrate.cli.wave_commands import abort, back, run, status, verify
 from rabbitmq_ec2.operations.migrate.clusters.sides import open_side
 from rabbitmq_ec2.operations.migrate.clusters.view import look
-from rabbitmq_ec2.operations.migrate.definitions import topology as topologies
 from rabbitmq_ec2.operations.migrate.file.model import Cluster, input_files, schema_text
 from rabbitmq_ec2.operations.migrate.plan.draft import Draft
 from rabbitmq_ec2.operations.migrate.plan.numbering import current_plan
@@ -100,40 +99,7 @@ def preflight(sheet: Sheet = SHEET, as_json: Json = False) -> None:
         raise typer.Exit(code)
 
 
-@command(migrate_commands)
-def topology(sheet: Sheet = SHEET, yes: Yes = False, as_json: Json = False) -> None:
-    """Copy missing virtual hosts, exchanges, queues, bindings, policies and users to the target.
-
-    Lists each queue and exchange whose effective policy changes.
-    Existing objects are never changed or deleted. Exit code 1: a conflict, or an object that cannot be copied exactly,
-    needs manual review. 4: the target refused an object; the others were made.
-    """
-    _, sides = open_sheet(sheet)
-    found = topologies.compare(sides)
-    refused = topologies.apply(sides.target.broker, found.missing) if yes else {}
-    done = [item for item in found.missing if item not in refused]
-    # Only a binding's copy shows whether it has kept its types.
-    retyped = topologies.compare(sides).retyped if yes and any(item.needs for item in done) else found.retyped
-    verb = "made" if yes else "missing"
-    document = {
-        verb: list(map(str, done)),
-        "differing": [str(ours) for ours, _ in found.differing],
-        "manual": [text for _, text in found.manual],
-        "refused": sorted(f"{item}: {reason}" for item, reason in refused.items()),
-    }
-    lines = [f"{key.replace('differing', 'differs'):<8} {text}" for key, texts in document.items() for text in texts]
-    lines = lines or ["the target's topology is complete"]
-    notes = [*found.notes, *(f"{topologies.RETYPED}: {item}" for item in retyped)]
-    lines += [f"note     {note}" for note in notes]
-    for change in found.changes:
-        lines += [f"changes  {label}: {change.what}" for label in change.labels(len(change.names))]
-    show({**document, "notes": notes, "policy_changes": list(map(asdict, found.changes))}, as_json, lines)
-    if found.missing and not yes:
-        progress_to(as_json)("dry run: nothing was changed; --yes creates what is missing")
-    if found.manual:
-        progress_to(as_json)(f"for each object marked manual: {topologies.MANUALLY}")
-    if refused or found.differing or found.manual:
-        raise typer.Exit(ExitCode.FAILED if refused else ExitCode.NOT_READY)
+command(migrate_commands)(topology)
 
 
 @command(migrate_commands)

@@ -12,10 +12,12 @@ from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.clusters.plugins import disable, enable
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides, answered, open_sides
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger
+from rabbitmq_ec2.operations.migrate.definitions import parameters
 from rabbitmq_ec2.operations.migrate.federate.federation import Federation
 from rabbitmq_ec2.operations.migrate.file.model import Migration, load_migration
 from rabbitmq_ec2.operations.migrate.plan.numbering import keep_plan
 from rabbitmq_ec2.operations.migrate.procedure.drain import Emptying, State
+from rabbitmq_ec2.operations.migrate.shovel import tested_series
 from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovels
 
 federate = typer.Typer(
@@ -44,6 +46,12 @@ def open_sheet(sheet: Path) -> tuple[Migration, Sides]:
     return migration, open_sides(migration)
 
 
+def warn_of_untested_series(sides: Sides) -> None:
+    """For every command that starts shovels."""
+    for warning in tested_series.warnings(sides.target):
+        console.print(warning, soft_wrap=True)
+
+
 @command(plugins, "on")
 def plugins_on(sheet: Sheet = SHEET) -> None:
     """Enable the plugins on every target node, without a restart. The source needs none."""
@@ -58,6 +66,7 @@ def plugins_off(sheet: Sheet = SHEET) -> None:
     if left := [*Federation(migration, sides, progress_to(False)).left(), *map(str, Shovels(sides).there())]:
         remedy = "`migrate shovel off` and `migrate federate off` come first."
         raise OperationError(f"the plugins are in use: {', '.join(left[:5])}", remedy, ExitCode.REFUSED)
+    parameters.require_unused(sides.target)
     disable(sides.target)
     console.print("the plugins are disabled on every target node, except those in broker.plugins")
 
@@ -90,6 +99,7 @@ def shovel_on(
     they are still needed.
     """
     migration, sides = open_sheet(sheet)
+    warn_of_untested_series(sides)
     keep_plan(migration, sides)
 
     emptying = Emptying(migration, sides)

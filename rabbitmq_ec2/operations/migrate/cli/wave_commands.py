@@ -15,11 +15,13 @@ from rabbitmq_ec2.operations.migrate.cli.switch_commands import (
     SHEET,
     Sheet,
     open_sheet,
+    warn_of_untested_series,
 )
 from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import REMEDY, fixed_limit_obstacle, version_of
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import ARRIVED, WAVE, Ledger
 from rabbitmq_ec2.operations.migrate.clusters.view import look
+from rabbitmq_ec2.operations.migrate.definitions import parameters
 from rabbitmq_ec2.operations.migrate.federate.federation import Federation, demand_plugin
 from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.plan.numbering import current_plan, keep_plan
@@ -52,6 +54,7 @@ def run(
     absent = _known(migration, absent)
     federation = Federation(migration, sides, progress_to(False))
     demand_plugin(sides.target, PLUGIN)
+    warn_of_untested_series(sides)
     if federation.troubles():
         remedy = "`migrate federate on` starts them, and `migrate federate off` removes them."
         raise OperationError("not every federation link runs", remedy, ExitCode.REFUSED)
@@ -103,6 +106,7 @@ def back(  # `battery` is the released name
         raise OperationError(f"there is no wave {battery}", "`migrate plan` has their numbers.", ExitCode.BAD_INPUT)
 
     patiently(partial(Ledger(sides.target).strike, ARRIVED))
+    patiently(partial(warn_of_untested_series, sides))
     _return(migration, sides, chosen, _known(migration, absent), awaits_backlog=True)
     _note(kept_streams(migration, sides.target))
     console.print(
@@ -120,6 +124,7 @@ def abort(sheet: Sheet = SHEET, absent: Absent = None) -> None:
     absent = _known(migration, absent)
     plan = current_plan(migration, sides)
     patiently(partial(Ledger(sides.target).strike, ARRIVED))
+    patiently(partial(warn_of_untested_series, sides))
 
     # One queue's backlog must not keep the other waves' services on the target.
     while moved := _not_on_source(sides, plan, absent):
@@ -146,7 +151,7 @@ def verify(sheet: Sheet = SHEET, absent: Absent = None, as_json: Json = False) -
     if not left:
         Ledger(sides.target).close()
 
-    notes = kept_streams(migration, sides.source)
+    notes = [*kept_streams(migration, sides.source), *parameters.notes(sides)]
     lines = [f"note     {note}" for note in notes]
     lines += [f"left     {item}" for item in left] or [
         "done: nothing is left in the source's queues, nor of the migration"

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import wraps
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
-from urllib.parse import quote, urlsplit, urlunsplit
+from urllib.parse import parse_qs, quote, urlsplit, urlunsplit
 
 import typer
 
@@ -27,6 +27,9 @@ R = TypeVar("R")
 PREFIX = "migration "
 """All that a migration puts on a cluster and takes away again begins with this: users, shovels, upstreams, policies."""
 
+TLS_OPTIONS = {"verify": "verify_peer", "customize_hostname_check": "https"}
+"""Defaults for an amqps URI. Without the second, Erlang refuses a wildcard certificate."""
+
 
 @dataclass(frozen=True)
 class Side:
@@ -42,7 +45,13 @@ class Side:
         """For a link of the other cluster. Has the password in it, so it goes to that cluster and nowhere else."""
         parts = urlsplit(self.amqp)
         place = f"{quote(user.username, safe='')}:{quote(user.password, safe='')}@{parts.netloc}"
-        return urlunsplit((parts.scheme, place, f"/{quote(vhost, safe='')}", parts.query, ""))
+
+        # The operator's options stay as written, because RabbitMQ does not decode all of them.
+        options = [parts.query] if parts.query else []
+        if parts.scheme == "amqps":
+            options += [f"{key}={value}" for key, value in TLS_OPTIONS.items() if key not in parse_qs(parts.query)]
+
+        return urlunsplit((parts.scheme, place, f"/{quote(vhost, safe='')}", "&".join(options), ""))
 
     def admit(
         self, name: str, vhost: str, *, configure: str = "^$", write: str = "^$", read: str = "^$", tags: str = ""

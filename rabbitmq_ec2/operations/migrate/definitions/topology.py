@@ -4,7 +4,7 @@ Only what is missing is made. What is there and differs is shown and left as it 
 ever deleted, and no message is touched.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from itertools import groupby
@@ -17,6 +17,7 @@ from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.cluster.errors import Rejected, ServerError
 from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import POLICY as LIFTED_LIMIT
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Sides
+from rabbitmq_ec2.operations.migrate.definitions import granted
 from rabbitmq_ec2.operations.migrate.definitions.exact_copies import binding_name, may_change_type, obstacle, retyped
 from rabbitmq_ec2.operations.migrate.definitions.policy_changes import (
     CLUSTER_DEFAULTS,
@@ -25,14 +26,17 @@ from rabbitmq_ec2.operations.migrate.definitions.policy_changes import (
     policy_changes,
 )
 from rabbitmq_ec2.operations.migrate.definitions.policy_matching import (
+    NEWEST,
     QUORUM,
     STREAM,
     Definitions,
+    Matcher,
     Policy,
     kind_of,
     operator_policies_of,
 )
 from rabbitmq_ec2.operations.migrate.definitions.policy_translation import Translation, is_ours
+from rabbitmq_ec2.operations.migrate.definitions.users import DEFAULT_USERS, LeftOut, left_out, tags_of
 from rabbitmq_ec2.settings.rules.teams import RESERVED_POLICIES, RESERVED_RESOURCES
 
 OF_CLASSIC_QUEUES = frozenset(
@@ -50,7 +54,7 @@ RETYPED = "Routes the same, but an application may be unable to unbind it, becau
 
 MANUALLY = "Declare it on the target with an AMQP client, or remove it from the source. Then run `topology` again."
 
-DEFAULT_USERS = frozenset({"guest"})
+GRANT_AGAIN = "If a service needs it, run `migrate topology --yes --grant-again USER`."
 
 RECREATE = "While it is empty and no service has moved, delete it on the target and run `topology --yes` again."
 
@@ -73,7 +77,19 @@ class Item:
     obstacle: str | None = field(default=None, compare=False)
     """Why it cannot be copied exactly."""
     needs: Sequence[tuple[str, str, str]] = field(default=(), compare=False)
-    """Virtual host, kind and name of a binding's two ends, or of a limit's user."""
+    """Virtual host, kind and name of a binding's two ends."""
+    user: str = field(default="", compare=False)
+    """The user that it is, or whose permission or limit it is."""
+
+    @property
+    def key(self) -> granted.Key:
+        """As in `needs`."""
+        return self.vhost, self.kind, self.name
+
+    @property
+    def grants(self) -> bool:
+        """Whether it is a user or a permission."""
+        return self.kind in ("user", "permission")
 
     def __str__(self) -> str:
         place = f" in {self.vhost}" if self.vhost and self.kind != "virtual host" else ""
@@ -98,23 +114,35 @@ class Difference:
     """Queues that are on the target without the source's `x-max-priority` or `reject-publish-dlx`, which it accepts."""
     with_plugin: bool = False
     """Whether it accepts those."""
+    left_out: Sequence[LeftOut] = ()
+    granted: Sequence[Item] = ()
+    """The source's users and permissions that the target has."""
+    revoked: Sequence[Item] = ()
+    """Those that it once had. They are not `missing`."""
+    expiring: frozenset[tuple[str, str, str]] = frozenset()
+    """The keys of the queues and exchanges that can end by themselves."""
 
 
-def compare(sides: Sides) -> Difference:
-    """What the target lacks, and what it has otherwise."""
+def compare(sides: Sides, grant_again: Collection[str] = ()) -> Difference:
+    """What the target lacks, and what it has otherwise. Nothing of the users in `grant_again` counts as revoked."""
     (source, unlisted), (target, _) = (listings.definitions(side.broker) for side in (sides.source, sides.target))
     for export in (source, target):
         export["policies"] = [policy for policy in export["policies"] if not policy["name"].startswith(LIFTED_LIMIT)]
     with_plugin = accepts_classic_arguments(sides.target.broker)
     there = {item: item for item in items(target, with_plugin=with_plugin)}
-    # Each cluster keeps the administrator by whom this is done.
-    mine = {("", "user", side.broker.get("whoami", dict)["name"]) for side in (sides.source, sides.target)}
+
     translation = Translation(source)
     added = _agent_policies(source, target)
     own = [policy for policy in source["policies"] if policy["name"] in RESERVED_POLICIES] if is_ours(source) else []
     policies = [*_with_dead_lettering(translation.policies, [*own, *added, *target["policies"]]), *own]
     copies = items({**source, "policies": policies}, with_plugin=with_plugin)
-    wanted = [item for item in copies if mine.isdisjoint([(item.vhost, item.kind, item.name), *item.needs])]
+
+    excluded = left_out(source, target, sides.target)
+    names = {user.name for user in excluded}
+    allowed = [item for item in copies if item.user not in names]
+    gone = granted.read(sides.target.broker) - {item.key for item in there}
+    wanted, revoked = _split_revoked(allowed, gone, grant_again)
+
     notes = [f"{note}: {name}" for note, names in sorted(translation.notes.items()) for name in names]
     notes += [
         f"Left out: operator policy {policy['name']} in {policy['vhost']}"
@@ -131,7 +159,7 @@ def compare(sides: Sides) -> Difference:
     other_types = retyped(sides.source.broker, sides.target.broker) if there.keys() & typed else set()
     inexact = {item for item in typed if (item.vhost, item.name) in other_types}
     manual = [item for item in wanted if item.obstacle and (item not in there or item in inexact)]
-    absent = {(item.vhost, item.kind, item.name) for item in manual}
+    absent = {item.key for item in manual}
     return Difference(
         missing=[item for item in wanted if item not in there and not item.obstacle and absent.isdisjoint(item.needs)],
         manual=[
@@ -148,7 +176,34 @@ def compare(sides: Sides) -> Difference:
         notes=[*notes, CLUSTER_DEFAULTS] if is_ours(target) else notes,
         stripped=stripped,
         with_plugin=with_plugin,
+        left_out=excluded,
+        granted=[item for item in wanted if item.grants and item in there],
+        revoked=revoked,
+        expiring=_expiring(wanted, [*policies, *target["policies"], *operator_policies_of(target)]),
     )
+
+
+def _split_revoked(
+    copies: Sequence[Item], gone: Collection[granted.Key], grant_again: Collection[str]
+) -> tuple[list[Item], list[Item]]:
+    """What to copy, and what was revoked. A deleted user stands for its permissions and limits too."""
+    revoked = [item for item in copies if item.key in gone and item.user not in grant_again]
+    deleted = {item.name for item in revoked if item.kind == "user"}
+
+    withheld = set(revoked)
+    wanted = [item for item in copies if item not in withheld and item.user not in deleted]
+    return wanted, [item for item in revoked if item.kind == "user" or item.user not in deleted]
+
+
+def _expiring(copies: Sequence[Item], policies: Sequence[Policy]) -> frozenset[granted.Key]:
+    matcher = Matcher([policy for policy in policies if "expires" in policy["definition"]], NEWEST)
+
+    def can_end(item: Item) -> bool:
+        if item.kind == "queue":
+            return "x-expires" in item.body["arguments"] or bool(matcher.winners(item.vhost, QUORUM, item.name))
+        return bool(item.body.get("auto_delete"))
+
+    return frozenset(item.key for item in copies if can_end(item))
 
 
 def accepts_classic_arguments(target: Broker) -> bool:
@@ -220,8 +275,12 @@ def apply(broker: Broker, missing: Sequence[Item]) -> dict[Item, str]:
             refused[item] = str(error)
 
     with ThreadPoolExecutor(AT_ONCE) as pool:
-        for _, alike in groupby(missing, key=lambda item: item.kind):
-            list(pool.map(make, alike))
+        for kind, alike in groupby(missing, key=lambda item: item.kind):
+            if kind == "limit":  # RabbitMQ rewrites all limits of a virtual host or user to set one
+                for item in alike:
+                    make(item)
+            else:
+                list(pool.map(make, alike))
     return refused
 
 
@@ -288,11 +347,11 @@ def _users(definitions: Definitions) -> Iterator[Item]:
     kept = {name for name in kept if not name.startswith(PREFIX)}
     for user in definitions["users"]:
         if user["name"] in kept:
-            body = {key: user[key] for key in ("password_hash", "hashing_algorithm", "tags")}
-            if isinstance(body["tags"], list):
-                # The target does not declare these users, and could revoke them for that tag.
-                body["tags"] = ",".join(tag for tag in body["tags"] if not tag.startswith(MANAGED))
-            yield Item("user", "", user["name"], "PUT", f"users/{quoted(user['name'])}", body, body["password_hash"])
+            name = user["name"]
+            body = {key: user[key] for key in ("password_hash", "hashing_algorithm")}
+            # The target does not declare these users, and could revoke them for that tag.
+            body["tags"] = ",".join(tag for tag in tags_of(user) if not tag.startswith(MANAGED))
+            yield Item("user", "", name, "PUT", f"users/{quoted(name)}", body, body["password_hash"], user=name)
     for user in definitions["users"]:
         if user["name"] in kept:
             yield from _user_limits(user)
@@ -300,20 +359,20 @@ def _users(definitions: Definitions) -> Iterator[Item]:
         if right["user"] in kept:
             body = {key: right[key] for key in ("configure", "write", "read")}
             path = f"permissions/{quoted(right['vhost'])}/{quoted(right['user'])}"
-            yield Item("permission", right["vhost"], f"of {right['user']}", "PUT", path, body, body)
+            yield Item("permission", right["vhost"], f"of {right['user']}", "PUT", path, body, body, user=right["user"])
     for right in definitions["topic_permissions"]:
         if right["user"] in kept:
             body = {key: right[key] for key in ("exchange", "write", "read")}
             path = f"topic-permissions/{quoted(right['vhost'])}/{quoted(right['user'])}"
             name = f"of {right['user']} on topics of {right['exchange']}"
-            yield Item("permission", right["vhost"], name, "PUT", path, body, body)
+            yield Item("permission", right["vhost"], name, "PUT", path, body, body, user=right["user"])
 
 
 def _user_limits(user: Mapping[str, Any]) -> Iterator[Item]:
     name = user["name"]
     for limit, value in dict(user.get("limits") or {}).items():
         path = f"user-limits/{quoted(name)}/{quoted(limit)}"
-        yield Item("limit", "", f"{limit} of {name}", "PUT", path, {"value": value}, value, needs=[("", "user", name)])
+        yield Item("limit", "", f"{limit} of {name}", "PUT", path, {"value": value}, value, user=name)
 
 
 def _bindings(definitions: Definitions) -> Iterator[Item]:

@@ -15,6 +15,7 @@ from rabbitmq_ec2.operations.migrate.plan.recognition import candidates
 from rabbitmq_ec2.operations.migrate.plan.shared_users import shared_users
 from rabbitmq_ec2.operations.migrate.plan.unmovable import SERVER_NAMED, ends_with_client
 from rabbitmq_ec2.operations.migrate.plan.waves import downstream, feeds, too_early
+from rabbitmq_ec2.operations.migrate.preflight.connection_limits import connection_limits
 from rabbitmq_ec2.operations.migrate.preflight.facts import Case, Finding, Severity
 from rabbitmq_ec2.operations.migrate.preflight.queue_checks import (
     changed_policies,
@@ -24,7 +25,9 @@ from rabbitmq_ec2.operations.migrate.preflight.queue_checks import (
     overridden_limits,
     refused_by_quorum_queues,
 )
+from rabbitmq_ec2.operations.migrate.preflight.source_checks import uncopied_parameters, uncopied_users
 from rabbitmq_ec2.operations.migrate.preflight.unmovable_checks import direct_replies, unmovable_queues
+from rabbitmq_ec2.operations.migrate.shovel import tested_series
 from rabbitmq_ec2.operations.migrate.shovel.inlets import Inlets
 from rabbitmq_ec2.operations.migrate.shovel.shovels import PLUGIN as SHOVEL
 
@@ -51,6 +54,8 @@ def versions(case: Case) -> Iterator[Finding]:
     if new < old:
         text = f"the target runs an older series ({case.target_overview['rabbitmq_version']}) than the source"
         yield Finding("no-go", TARGET, text, "Upgrade the target; features that services rely on may be missing there.")
+    if risk := tested_series.risk(case.target_overview["rabbitmq_version"]):
+        yield Finding("unknown", TARGET, risk, tested_series.REMEDY)
 
 
 def plugins(case: Case) -> Iterator[Finding]:
@@ -299,6 +304,9 @@ CHECKS: Sequence[Check] = (
     client_behavior,
     differing,
     inexact_copies,
+    uncopied_users,
+    uncopied_parameters,
+    connection_limits,
     waiting_rooms,
     delayed_messages,
     dead_letter_loops,

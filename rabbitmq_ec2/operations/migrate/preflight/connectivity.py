@@ -1,5 +1,6 @@
 """Whether the target's nodes reach the source: one message is sent from a queue there to a queue here."""
 
+import re
 import secrets
 import time
 from collections.abc import Iterator, Sequence
@@ -22,6 +23,18 @@ LIMIT_SECONDS = 20.0
 EXPIRES_MS = 600_000
 """RabbitMQ deletes the queues of a trial that was killed."""
 
+CONNECT_SECONDS = 50.0
+"""Each of three nodes tries for up to 12 s (plugin/src/source_connection_api.erl)."""
+
+TLS_REMEDIES = {
+    "hostname_check_failed": "Write a name of the source's certificate in `source.amqp`",
+    "cacertfile cannot": "Install that file on every node with `instance.user_data`, and deploy",
+    "Unknown CA|selfsigned_peer": "Install the source's CA on the nodes, and add `?cacertfile=FILE` to `source.amqp`",
+    "Certificate Expired": "Renew the source's certificate",
+    "TLS": "Check the source's TLS port and certificate, and the options of `source.amqp`",
+}
+"""By a pattern for Erlang's error. The first match applies."""
+
 
 def reachable(case: Case) -> Iterator[Finding]:
     """Address, name, firewall, TLS and permissions at once, from where they matter."""
@@ -43,7 +56,14 @@ def reachable(case: Case) -> Iterator[Finding]:
             f"{'deployed `access.egress`' if deployment else 'firewall'}. The target's log says more."
         )
         text = f"the target's nodes do not reach {address.netloc}: {trouble}"
-        yield Finding("no-go", TARGET, text, allow if rule else check)
+        yield Finding("no-go", TARGET, text, _tls_remedy(trouble) or (allow if rule else check))
+
+
+def _tls_remedy(trouble: str) -> str | None:
+    for pattern, remedy in TLS_REMEDIES.items():
+        if re.search(pattern, trouble):
+            return f"{remedy} (docs/migration-source.md#tls)."
+    return None
 
 
 def missing_egress(allowed: Sequence[Egress], uri: str) -> str | None:
@@ -59,6 +79,18 @@ def missing_egress(allowed: Sequence[Egress], uri: str) -> str | None:
     except ValueError:
         return None if networks else f"{{cidr: SOURCE_NETWORK, port: {port}}}"
     return None if any(host in network for network in networks) else f"{{cidr: {host}/32, port: {port}}}"
+
+
+def _connection_errors(sides: Sides, trial: Shovel) -> str:
+    """Of every node, because a shovel can run on any. Empty also if the target lacks this release's plugin."""
+    identity = {"vhost": trial.vhost, "name": PREFIX + trial.name}
+    answer = sides.target.broker.post_if_offered("migration-connection", identity, CONNECT_SECONDS)
+
+    nodes: dict[str, list[str]] = {}
+    for node, error in sorted(answer["failures"].items() if answer else ()):
+        text = re.sub(r"In state \w+ (at \S+ )?", "", " ".join(error.split()))
+        nodes.setdefault(text[:400], []).append(node)
+    return "; ".join(f"{error} (on {', '.join(names)})" for error, names in nodes.items())
 
 
 def _try(sides: Sides, vhost: str) -> str:
@@ -79,6 +111,9 @@ def _try(sides: Sides, vhost: str) -> str:
         sides.source.broker.bind(vhost, queue, queue)
         sides.source.broker.change("POST", f"exchanges/{place}/publish", body)
         shovels.create(trial)
+        if errors := _connection_errors(sides, trial):
+            return errors
+
         deadline = time.monotonic() + LIMIT_SECONDS
         while not sides.target.broker.peek(vhost, queue):
             if time.monotonic() > deadline:

@@ -13,6 +13,7 @@ from rabbitmq_ec2.operations.migrate.clusters.queue_state import LINK_QUEUE
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Side, Sides
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger
 from rabbitmq_ec2.operations.migrate.clusters.view import Place, View, look
+from rabbitmq_ec2.operations.migrate.definitions import parameters
 from rabbitmq_ec2.operations.migrate.federate.federation import Federation
 from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.plan.progress import missing
@@ -146,6 +147,7 @@ def leftovers(
         left.append(f"delayed messages may come out of the source until {until:%Y-%m-%d %H:%M} UTC")
     elif delayed and not until:
         left.append("the source has delayed exchanges, and no shovel has been waiting for what they hold")
+    left += parameters.left_behind(sides)
     left += federation.left()
     left += [f"shovel {PREFIX}{shovel.name}" for shovel in shovels.there()]
     left += [f"user {PREFIX}{name} on the source" for name in shovels.users()]

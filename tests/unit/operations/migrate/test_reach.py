@@ -55,3 +55,17 @@ def test_a_trial_deletes_only_a_queue_of_its_own(monkeypatch):
     assert [path for method, path in queues if method == "DELETE"] == [first, second]
     bodies = [body for method, path, body in source.calls + target.calls if (method, path) == ("PUT", first)]
     assert [body["arguments"] for body in bodies] == [{"x-expires": 600_000}] * 2
+
+
+@pytest.mark.parametrize(
+    ("address", "query"),
+    [
+        ("amqp://old", ""),
+        ("amqps://old", "verify=verify_peer&customize_hostname_check=https"),
+        ("amqps://old?cacertfile=/a%20b", "cacertfile=/a%20b&verify=verify_peer&customize_hostname_check=https"),
+        ("amqps://old?verify=verify_none", "verify=verify_none&customize_hostname_check=https"),
+    ],
+)
+def test_tls_is_verified_and_accepts_wildcards_unless_the_address_says_otherwise(address, query):
+    side = replace(FakeApi().side("old"), amqp=address)
+    assert side.uri(SimpleNamespace(username="u", password="p"), "/").partition("?")[2] == query

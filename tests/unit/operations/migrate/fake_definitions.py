@@ -1,0 +1,35 @@
+"""A fake cluster whose definitions export shows what `topology` has created."""
+
+from copy import deepcopy
+from urllib.parse import unquote
+
+from tests.unit.operations.migrate.fake_side import FakeApi
+
+KEYS = {
+    "vhosts": ("name",),
+    "users": ("name",),
+    "permissions": ("vhost", "user"),
+    "topic_permissions": ("vhost", "user"),
+    "policies": ("vhost", "name"),
+    "queues": ("vhost", "name"),
+    "exchanges": ("vhost", "name"),
+}
+"""What the parts of an object's path mean."""
+
+
+class DefinitionsApi(FakeApi):
+    def __init__(self, export, administrator="admin"):
+        self.export = {kind: [] for kind in (*KEYS, "parameters", "bindings")} | deepcopy(export)
+        super().__init__(definitions=self.export, whoami={"name": administrator})
+        self.forgets = 0
+        """How many writes it accepts without keeping them."""
+
+    def request(self, method, path, *, body=None, timeout=0):
+        kind, *place = map(unquote, path.removeprefix("/api/").split("/"))
+        kind = kind.replace("-", "_")
+        if method == "PUT" and kind in KEYS:
+            if self.forgets:
+                self.forgets -= 1
+            else:
+                self.export[kind].append(dict(zip(KEYS[kind], place, strict=True)) | body)
+        return super().request(method, path, body=body)

@@ -1,0 +1,133 @@
+"""`migrate topology` copies the right users, and reports only what the target has kept."""
+
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from typer.testing import CliRunner
+
+from rabbitmq_ec2.cli import app
+from rabbitmq_ec2.cluster.broker import Broker
+from rabbitmq_ec2.cluster.loopback import Answer
+from rabbitmq_ec2.operations.migrate.cli import topology_command
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
+from rabbitmq_ec2.operations.migrate.definitions.topology import apply, items
+from tests.unit.operations.migrate.fake_definitions import DefinitionsApi
+
+QUEUE = {"vhost": "/", "name": "q", "durable": True, "arguments": {}}
+
+
+def add_user(api, name, *tags, **more):
+    api.export["users"].append({"name": name, "password_hash": "h", "hashing_algorithm": "a", "tags": tags, **more})
+    rights = {"user": name, "vhost": "/", "write": ".*", "read": ".*"}
+    api.export["permissions"].append(rights | {"configure": ".*"})
+    api.export["topic_permissions"].append(rights | {"exchange": "amq.topic"})
+
+
+@pytest.fixture
+def source():
+    return DefinitionsApi({}, "boss")
+
+
+@pytest.fixture
+def target():
+    return DefinitionsApi({}, "root")
+
+
+@pytest.fixture
+def topology(source, target, monkeypatch):
+    def call(*words, code=0, declared=()):
+        deployment = SimpleNamespace(environment=SimpleNamespace(users=declared))
+        sides = Sides(source.side("source"), replace(target.side("target"), deployment=deployment))
+        monkeypatch.setattr(topology_command, "open_sheet", lambda _: (None, sides))
+        target.calls.clear()
+
+        result = CliRunner().invoke(app, ["migrate", "topology", *words], catch_exceptions=False)
+        assert result.exit_code == code, result.output
+        return " ".join(result.output.split())
+
+    return call
+
+
+def test_administrators_are_pointed_out_and_copied(source, target, topology):
+    add_user(source, "boss", "administrator")
+    add_user(source, "app")
+    said = topology()
+    assert "user boss is an administrator" in said
+    assert "user app is an administrator" not in said
+    assert target.calls == []
+
+    topology("--yes")
+    assert {user["name"]: user["tags"] for user in target.export["users"]} == {"boss": "administrator", "app": ""}
+
+
+@pytest.mark.parametrize(
+    "name", ["root", "guest", "administrator", "monitoring-2", "a", "a-2", "b", "b-2", "b-2-2", "new-2", "provider"]
+)
+def test_nothing_of_a_reserved_login_is_written(source, target, topology, name):
+    add_user(target, "a", "managed:cluster")
+    add_user(target, "b-2", "managed:cluster")
+    add_user(source, name, "protected" if name == "provider" else "management", limits={"max-connections": 1})
+
+    assert f"user {name} is not copied" in topology("--yes", declared=["new"])
+    assert target.calls == []
+
+
+def test_a_declared_user_that_ends_like_a_second_login_reserves_no_other(source, target, topology):
+    add_user(target, "worker-2", "managed:cluster")
+    add_user(source, "worker")
+    assert "made user worker" in topology("--yes", declared=["worker-2"])
+
+
+@pytest.mark.parametrize("was_there", [False, True])
+@pytest.mark.parametrize("deleted", [("permissions",), ("users", "permissions", "topic_permissions")])
+def test_revoked_access_returns_only_on_request(source, target, topology, deleted, was_there):
+    for api in (source, target) if was_there else (source,):
+        add_user(api, "app")
+        add_user(api, "leaked")
+    topology("--yes")
+    for kind in deleted:
+        target.export[kind].clear()
+
+    assert ("revoked user app" if "users" in deleted else "revoked permission of app") in topology("--yes")
+    assert target.calls == []
+    assert "no such user" in topology("--yes", "--grant-again", "ap", code=2)
+
+    add_user(source, "later")
+    topology("--yes", "--grant-again", "app")
+    assert {right["user"] for right in target.export["permissions"]} == {"app", "later"}
+
+
+def test_a_user_that_is_deleted_during_the_command_is_named_and_stays_deleted(source, target, topology):
+    add_user(source, "app")
+    target.forgets = 3
+    assert "revoked user app" in topology("--yes")
+    assert target.export["users"] == []
+
+
+@pytest.mark.parametrize(
+    ("forgets", "arguments", "code", "text"),
+    [(1, {}, 0, "made queue q"), (2, {}, 4, "refused queue q"), (2, {"x-expires": 1}, 0, "queue q in / is gone again")],
+)
+def test_the_result_is_compared_again(source, target, topology, forgets, arguments, code, text):
+    source.export["queues"].append(QUEUE | {"arguments": arguments})
+    target.forgets = forgets
+    assert text in topology("--yes", code=code)
+    assert len(target.export["queues"]) == 2 - forgets
+
+
+def test_limits_that_are_stored_as_one_value_do_not_overwrite_each_other(source):
+    stored = {}
+
+    def request(_, path, **__):
+        owner, _, limit = path.rpartition("/")
+        before = stored.get(owner, set())
+        time.sleep(0.02)
+        stored[owner] = before | {limit}
+        return Answer(204, "")
+
+    add_user(source, "app", limits={"a": 1, "b": 2})
+    source.export["parameters"].append({"component": "vhost-limits", "vhost": "shop", "value": {"a": 1, "b": 2}})
+    apply(Broker(request), list(items(source.export)))
+    assert stored["/api/vhost-limits/shop"] == stored["/api/user-limits/app"] == {"a", "b"}
