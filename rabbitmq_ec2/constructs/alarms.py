@@ -6,6 +6,7 @@ The thresholds leave time for the cluster to recover by itself before an alarm n
 from collections.abc import Sequence
 from typing import Literal
 
+import aws_cdk as cdk
 from aws_cdk import aws_cloudwatch as cloudwatch
 from aws_cdk import aws_cloudwatch_actions as actions
 from aws_cdk import aws_sns as sns
@@ -13,7 +14,7 @@ from constructs import Construct
 
 from rabbitmq_ec2.cluster import metric_names as names
 from rabbitmq_ec2.cluster.report import SLOW_WRITE_MS
-from rabbitmq_ec2.constructs.metrics import Measures, function_errors
+from rabbitmq_ec2.constructs.metrics import Measures, days_to_expiry, function_errors
 from rabbitmq_ec2.constructs.part import camel
 from rabbitmq_ec2.constructs.throughput_guard import ThroughputGuard
 from rabbitmq_ec2.settings.environment import Environment
@@ -37,6 +38,9 @@ REPLACEMENT_MINUTES = 15
 
 DEGRADED_SECONDS = NOT_WHOLE_SECONDS = 3600
 """A queue's member that does not come back within this time does not come by itself."""
+
+CERTIFICATE_DAYS = 21
+"""ACM renews its own certificates with at least 45 days left, and ACME clients usually renew imported ones with 30."""
 
 COMPARISONS = {
     "<": cloudwatch.ComparisonOperator.LESS_THAN_THRESHOLD,
@@ -92,6 +96,28 @@ class Alarms:
             treat_missing_data=no_data,
         )
 
+    def certificate(self, role: str, arn: str) -> cloudwatch.Alarm:
+        """Notifies the topic before a load balancer's certificate expires.
+
+        The metric ends with the certificate, so missing data keeps the state. An update would keep it too, but the ID
+        in the name makes CloudFormation create a new alarm for another certificate.
+        """
+        identifier = cdk.Fn.select(1, cdk.Fn.split("/", arn))
+        summary = f"The certificate of access.{role} expires in less than {CERTIFICATE_DAYS} days, or has expired."
+        alarm = cloudwatch.Alarm(
+            self._scope,
+            f"{camel(role)}CertificateExpiryAlarm",
+            metric=days_to_expiry(arn),
+            alarm_name=f"{self._cluster_name}-certificate-expiry-{role}-{identifier}",
+            alarm_description=_described(summary, "certificate-expiry"),
+            threshold=CERTIFICATE_DAYS,
+            comparison_operator=COMPARISONS["<"],
+            evaluation_periods=1,
+            treat_missing_data=cloudwatch.TreatMissingData.IGNORE,
+        )
+        self.tell(alarm)
+        return alarm
+
     def any_of(
         self, name: str, summary: str, causes: Sequence[cloudwatch.IAlarm], *, unless: cloudwatch.IAlarm | None = None
     ) -> cloudwatch.CompositeAlarm:
@@ -121,6 +147,8 @@ def cluster_alarms(
 ) -> list[cloudwatch.IAlarm]:
     """Create all alarms of a cluster, and return those that notify `topic`."""
     alarms = Alarms(scope, environment.cluster_name, topic)
+    access = environment.access
+    certificates = {"amqp": access.amqp.certificate_arn, "management": access.management.certificate_arn}
     outage = alarms.any_of("outage", "The cluster or some of its queues are unavailable.", _outages(alarms, measures))
     return [
         outage,
@@ -142,6 +170,7 @@ def cluster_alarms(
         ),
         alarms.any_of("stale-backup", "Backups are failing or overdue.", _backups(alarms, measures)),
         *_vault(alarms, measures),
+        *(alarms.certificate(role, arn) for role, arn in certificates.items() if arn),
         *(_node_alarm(alarms, measures, one) for one in NODE_ALARMS if environment.ebs or not one.needs_ebs),
     ]
 

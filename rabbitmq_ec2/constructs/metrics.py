@@ -80,6 +80,12 @@ def function_errors(name: str) -> cloudwatch.Metric:
     return metric("AWS/Lambda", "Errors", "Sum", FunctionName=name)
 
 
+def days_to_expiry(certificate_arn: str) -> cloudwatch.Metric:
+    """ACM publishes it twice a day. A day's maximum shows a renewal with the first new value."""
+    days = metric("AWS/CertificateManager", "DaysToExpiry", "Maximum", CertificateArn=certificate_arn)
+    return days.with_(period=cdk.Duration.days(1))
+
+
 def metric(namespace: str, name: str, statistic: str, **dimensions: str) -> cloudwatch.Metric:
     """A CloudWatch metric with a period of one minute."""
     return cloudwatch.Metric(

@@ -42,7 +42,7 @@ def queue_alarms(
             alarm = cloudwatch.Alarm(
                 scope,
                 unique,
-                # Not CLUSTER-...: `status` and `roll` take those alarms for the cluster's health.
+                # Not CLUSTER-...: before release 0.10, `status` and `roll` take all such alarms for the cluster's.
                 alarm_name=f"{environment.cluster_name}/{vhost[:60]}/{queue[:100]}/{unique}",
                 alarm_description=f"Queue {queue} in virtual host {vhost} has {what}.",
                 metric=measures.queue(metric, vhost, queue),

@@ -51,7 +51,7 @@ class NodeAlarm:
     threshold: float | Callable[[Environment], float]
     minutes: int
     stops_roll: bool
-    """False if one application can cause the alarm, or if replacing a node may be its remedy."""
+    """Whether losing a node is unsafe while it fires: the peers could not take its load, or it could not catch up."""
     spare_minutes: int = 0
     """How many minutes in between may be within the threshold."""
     statistic: str = "Maximum"
@@ -116,7 +116,7 @@ NODE_ALARMS = (
     NodeAlarm(
         "delayed-messages-late",
         f"Delayed messages are more than {DELAYED_LATE_SECONDS:.0f} s late.",
-        names.DELAYED_LATE, DELAYED_LATE_SECONDS, minutes=10, stops_roll=True, spare_minutes=LEADER_CHANGE_MINUTES,
+        names.DELAYED_LATE, DELAYED_LATE_SECONDS, minutes=10, stops_roll=False, spare_minutes=LEADER_CHANGE_MINUTES,
     ),
     NodeAlarm(  # not in the composite stale-backup: one team's stream must not hide that all backups fail
         "stale-backup-incomplete",
@@ -131,7 +131,7 @@ NODE_ALARMS = (
     NodeAlarm(
         "local-disk",
         f"A node's root volume is more than {FULL_PERCENT}% full.",
-        names.LOCAL_DISK, FULL_PERCENT, minutes=15, stops_roll=True,
+        names.LOCAL_DISK, FULL_PERCENT, minutes=15, stops_roll=False,
     ),
     NodeAlarm(
         "ebs-filling",
@@ -146,7 +146,7 @@ NODE_ALARMS = (
     NodeAlarm(
         "ebs-modification",
         "A node cannot grow its data volume or apply the ebs settings.",
-        names.VOLUME_FAILING, 0, minutes=5, stops_roll=True, needs_ebs=True,
+        names.VOLUME_FAILING, 0, minutes=5, stops_roll=False, needs_ebs=True,
     ),
 )
 # fmt: on

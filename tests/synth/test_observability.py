@@ -93,6 +93,7 @@ def test_every_alarm_says_what_missing_data_means(synthesis: Synthesis) -> None:
     gone = {name for name, rule in rules.items() if rule == "breaching"}
     assert gone == {name for name in rules if name.startswith(("healthy-nodes-", "no-instance-", "silent-node"))}
     sparse = {name for name in rules if name in ("stale-backup-vault-backup", "stale-backup-vault-copy")}
+    sparse |= {name for name in rules if name.startswith("certificate-expiry-")}
     assert all(rules[name] == "ignore" for name in sparse)
     assert {rules[name] for name in rules.keys() - gone - sparse} == {"notBreaching"}
 
@@ -170,7 +171,7 @@ def test_the_dashboard_draws_what_the_alarms_watch(synthesis: Synthesis) -> None
     body = str(synthesis.only("AWS::CloudWatch::Dashboard")["Properties"]["DashboardBody"])
     watched = {alarm["MetricName"] for alarm in synthesis.properties(ALARM) if "MetricName" in alarm}
     # Mostly 0, or mostly 1: their alarms say as much as a line would.
-    silent = {names.RUNNING, names.CONSUL_LEADER, names.UNFINISHED_ROTATIONS, "Errors"} & watched
+    silent = {names.RUNNING, names.CONSUL_LEADER, names.UNFINISHED_ROTATIONS, "Errors", "DaysToExpiry"} & watched
     silent |= {names.STOPPED_VHOSTS, names.STUCK_DEAD_LETTERS}
     silent |= {name for name in watched if "Backup" in name}  # `status` shows their age
     assert {name for name in watched if f'"{name}"' not in body} == silent
@@ -191,3 +192,17 @@ def test_the_rotation_function_is_watched_under_its_name(synthesised: Synthesise
     function = next(f for f in synthesis.properties("AWS::Lambda::Function") if "rotat" in f.get("FunctionName", ""))
     alarm = alarms(synthesis)["rotation-function"]
     assert alarm["Dimensions"] == [{"Name": "FunctionName", "Value": function["FunctionName"]}]
+
+
+def test_each_listeners_certificate_has_an_alarm_that_outlasts_its_expiry(synthesis):
+    access = synthesis.environment.access
+    arns = {"amqp": access.amqp.certificate_arn, "management": access.management.certificate_arn}
+    wanted = {f"certificate-expiry-{role}-{arn.partition('/')[2]}": arn for role, arn in arns.items() if arn}
+    found = {name: alarm for name, alarm in alarms(synthesis).items() if alarm.get("MetricName") == "DaysToExpiry"}
+
+    assert found.keys() == wanted.keys()
+    for name, alarm in found.items():
+        assert alarm["Namespace"] == "AWS/CertificateManager"
+        assert alarm["Dimensions"] == [{"Name": "CertificateArn", "Value": wanted[name]}]
+        assert (alarm["ComparisonOperator"], alarm["Threshold"]) == ("LessThanThreshold", 21)
+        assert (alarm["Period"], alarm["EvaluationPeriods"], alarm["TreatMissingData"]) == (86400, 1, "ignore")

@@ -1,8 +1,9 @@
 """What the preflight knows of the templates by heart, compared with them."""
 
 from rabbitmq_ec2.operations.preflight.bootstrap import OLDEST_VERSION
-from rabbitmq_ec2.operations.preflight.leftovers import ALARMS, NAMED
+from rabbitmq_ec2.operations.preflight.leftovers import NAMED
 from rabbitmq_ec2.operations.preflight.machine import ROOT_DEVICE
+from rabbitmq_ec2.settings.alarm_names import alarm_kind
 from tests.synth.synthesis import Synthesis
 
 COMPOSITE = "AWS::CloudWatch::CompositeAlarm"
@@ -29,9 +30,8 @@ def test_preflight_looks_for_every_name_that_a_leftover_could_take(synthesis: Sy
 
 
 def test_preflight_knows_this_clusters_alarms_from_anothers(synthesis: Synthesis) -> None:
-    prefix = f"{synthesis.environment.cluster_name}-"
     for alarm in (*synthesis.properties("AWS::CloudWatch::Alarm"), *synthesis.properties(COMPOSITE)):
-        assert alarm["AlarmName"].removeprefix(prefix).startswith(ALARMS)
+        assert alarm_kind(synthesis.environment.cluster_name, alarm["AlarmName"])
 
 
 def test_preflight_demands_the_bootstrap_version_that_the_stacks_demand(synthesis: Synthesis) -> None:

@@ -7,15 +7,7 @@ from rabbitmq_ec2.operations.clients.aws import listed, none_if
 from rabbitmq_ec2.operations.clients.stacks import NEVER_CREATED
 from rabbitmq_ec2.operations.preflight.finding import Check, Finding, fault, note
 from rabbitmq_ec2.operations.preflight.target import Target
-
-ALARMS = (
-    *("efs-", "healthy-nodes-", "no-instance-", "outbox-", "outage", "no-spare-node", "slow-storage", "silent-node"),
-    *("queues-without-leader", "not-whole", "consul-leader", "memory", "full-queue", "held-messages", "file-handles"),
-    *("probe-failing", "agent-task-failing", "maintenance-lock-held"),
-    *("local-disk", "delayed-messages-late", "failed-rotation", "rotation-function", "unfinished-rotation"),
-    *("ebs-", "stale-backup", "many-queues", "crashed-queues", "stopped-virtual-host", "stuck-dead-letters"),
-)
-"""How alarms' names go on after the cluster's. Another cluster's may begin with this one's name."""
+from rabbitmq_ec2.settings.alarm_names import alarm_kind
 
 Taken = Callable[[Target], Iterator[tuple[str, str]]]
 """Physical id and name of everything that is called as this cluster's resources are."""
@@ -49,7 +41,7 @@ def _alarms(kind: Literal["MetricAlarm", "CompositeAlarm"]) -> Taken:
     def taken(target: Target) -> Iterator[tuple[str, str]]:
         prefix, path = f"{target.environment.cluster_name}-", f"{kind}s[].AlarmName"
         found = listed(target.aws.cloudwatch, "describe_alarms", path, AlarmNamePrefix=prefix, AlarmTypes=[kind])
-        return ((name, name) for name in found if name.removeprefix(prefix).startswith(ALARMS))
+        return ((name, name) for name in found if alarm_kind(target.environment.cluster_name, name))
 
     return taken
 
