@@ -19,6 +19,9 @@ FORGOTTEN_AFTER = timedelta(minutes=30)
 """EC2 forgets an instance about an hour after termination. If it does not know an owner more recent than this, its
 answer is stale and the instance is alive."""
 
+REBUILD_WITHIN = timedelta(minutes=15)
+"""For how long a rebuild request may discard a node's data. It allows for a boot, and for the operator's clock."""
+
 
 @dataclass(frozen=True)
 class Ownership:
@@ -37,6 +40,15 @@ class Ownership:
     """The rebuild request for which Consul's leader has removed the node's server from the Raft peers."""
     formatting: str | None = None
     """The volume that was found blank and whose format has not finished."""
+    rebuild_begun: str | None = None
+    """The last rebuild request that a boot has acted on. Nodes before release 0.10 do not record it."""
+
+    @property
+    def is_rebuilding(self) -> bool:
+        return self.rebuild is not None and self.rebuild == self.rebuild_begun
+
+    def has_recent_rebuild_request(self, now: datetime) -> bool:
+        return self.rebuild is not None and now - parse_stamp(self.rebuild) < REBUILD_WITHIN
 
     @classmethod
     def of(cls, table: Table, node: str) -> Ownership:
@@ -82,6 +94,11 @@ class Fence:
     def record_formatting(self, volume: str) -> bool:
         """Record which volume is being formatted; empty once it is done."""
         return self._change({"formatting": volume}, "#owner = :me", {"me": self.instance_id})
+
+    def record_rebuild_begun(self, rebuild: str) -> bool:
+        """Record that the request `rebuild` is being carried out, unless it was closed meanwhile."""
+        values = {"me": self.instance_id, "rebuild": rebuild}
+        return self._change({"rebuild_begun": rebuild}, "#owner = :me AND #rebuild = :rebuild", values)
 
     def record_rebuilt(self, rebuild: str) -> bool:
         """Close the rebuild request `rebuild`, which is done or obsolete."""

@@ -128,6 +128,10 @@ class Health:
     probe: dict[str, str] = field(default_factory=dict)
     """`state` is `off`, `pending` (no result yet, or a failure that has not lasted), `passing` or `failing`. A failing
     probe adds the `function` that clients lack, and its `error`. Empty for agents before release 0.5."""
+    crash_loop: str = ""
+    """The last error of a broker that systemd keeps restarting."""
+    starts_rebuilds: bool = False
+    """False for agents before release 0.10, which act on a rebuild request only after a failed boot."""
 
     @property
     def writes_promptly(self) -> bool:
@@ -153,3 +157,6 @@ class QueueReport:
     agent's wait, so there are none while another queue lacks a member."""
     replace_first: Sequence[str] = ()
     """The RabbitMQ nodes with a hung member of a queue that still works, and would stop without any other node."""
+    fullest: Sequence[dict[str, Any]] = ()
+    """The queues that it leads and that are closest to a limit of their virtual host: `vhost`, `name`, the `setting`,
+    its `limit`, and the `percent` used. Empty for agents before release 0.10."""

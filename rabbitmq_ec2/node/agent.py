@@ -46,6 +46,7 @@ from rabbitmq_ec2.node.tasks.serve_protocols import ServeProtocols
 from rabbitmq_ec2.node.tasks.skip_silent_peers import SkipSilentPeers
 from rabbitmq_ec2.node.tasks.spread_leaders import SpreadLeaders
 from rabbitmq_ec2.node.tasks.stand_down import StandDown
+from rabbitmq_ec2.node.tasks.start_rebuild import StartRebuild
 from rabbitmq_ec2.node.tasks.start_services import StartServices
 from rabbitmq_ec2.node.tasks.suspend_clients import SuspendClients
 from rabbitmq_ec2.node.tasks.tag_volume import TagVolume
@@ -106,6 +107,7 @@ TASKS: Sequence[Task] = (
     Task("old secrets", 15, RetireSecrets),
     Task("definitions backup", 60, BackUpDefinitions),
     Task("message backup", 5, BackUpMessages, while_leaving=False, longest_seconds=6 * HOUR),
+    Task("rebuild", 10, StartRebuild, while_leaving=False),
     Task("services", 10, StartServices, while_leaving=False),
     Task("clients", 1, SuspendClients),
     Task("split", 5, HealPartition, while_leaving=False),

@@ -86,6 +86,8 @@ class Host:
         self.task_failures = TaskFailures(paths.task_failures, clock)
         self.probe: dict[str, str] = {"state": "pending"}
         """See `Health.probe`. Other threads read it, so replace it instead of changing it."""
+        self.crash_loop = ""
+        """See `Health.crash_loop`."""
         self.leaving = threading.Event()
         """Set once this instance is to end. It is still a member like any other while it waits for its turn."""
         self.stopping = threading.Event()

@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Sequence
 from dataclasses import asdict
 from operator import itemgetter
+from typing import Any
 
 from rabbitmq_ec2.cluster import metric_names as names
 from rabbitmq_ec2.cluster.aws import AwsError
@@ -20,6 +21,7 @@ from rabbitmq_ec2.cluster.report import MAX_HUNG_NAMES, QueueReport
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.metrics import prometheus
 from rabbitmq_ec2.node.metrics.backups import backup_overdue
+from rabbitmq_ec2.node.metrics.fullest import fullest_queues
 from rabbitmq_ec2.node.metrics.own import RECENT_SECONDS, Values
 from rabbitmq_ec2.node.metrics.prometheus import QueueSize
 from rabbitmq_ec2.node.metrics.rotations import Rotations
@@ -34,6 +36,7 @@ class CommonMetrics:
         self._rotations, self._teams = Rotations(host), TeamFaults(host)
         self._started_at = host.clock.stamp()
         self._led: Sequence[QueueSize] = ()
+        self._fullest: Sequence[dict[str, Any]] = ()
         self._hung: Sequence[str] = ()
         self._replace_first: Sequence[str] = ()
         self._declared: Declarations | None = None
@@ -82,15 +85,8 @@ class CommonMetrics:
         if (declared := self._declared) is None:
             return held
 
-        def share(queue: QueueSize) -> float:
-            caps = declared.caps(queue.vhost)
-            length = caps.max_delayed_messages if queue.name.startswith(DELAYED) else caps.max_length
-            return max(queue.messages / length, queue.size / caps.max_length_bytes)
-
-        shares = (
-            share(queue) for queue in queues if not queue.is_stream
-        )  # at its limit, a stream deletes old messages
-        return {names.FULLEST_QUEUE: 100 * max(shares, default=0.0), **held}
+        self._fullest = fullest_queues(queues, declared)
+        return {names.FULLEST_QUEUE: self._fullest[0]["percent"] if self._fullest else 0.0, **held}
 
     def _members(self) -> Values:
         """Also notes whether the cluster is healthy, as far as can be seen without asking each queue for its log."""
@@ -149,6 +145,7 @@ class CommonMetrics:
             self._teams.stopped,
             self._hung,
             self._replace_first,
+            fullest=self._fullest,
         )
         try:
             table.put(f"queues/{host.node}", asdict(mine))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 from rabbitmq_ec2.cluster.aws import instance_state
@@ -11,6 +12,7 @@ from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.files import account, directory, give_tree
 from rabbitmq_ec2.node.machine.services import CONSUL, RABBITMQ
+from rabbitmq_ec2.node.rebuild_request import may_discard_data
 from rabbitmq_ec2.node.steps import marker
 from rabbitmq_ec2.node.steps.attempt import Attempt
 from rabbitmq_ec2.node.steps.data_version import refuse_newer_data
@@ -40,7 +42,7 @@ def storage(boot: Attempt) -> None:
             )
         raise NotYet(f"{error}: requested a replacement instance") from error
     host.mount.probe(PROBE_LIMIT_SECONDS)
-    record = host.fence.read()
+    record = _decide_on_rebuild(host, host.fence.read())
     boot.was_member, boot.rebuild = record.member_since is not None, record.rebuild
     if host.instance.adopted and not boot.was_member:
         _wait_for_the_last_instance(host)
@@ -59,6 +61,23 @@ def storage(boot: Attempt) -> None:
         directory(path, mode=mode, owner=owner)
     host.paths.lock.touch()
     give_tree(host.paths.lock, broker)
+
+
+def _decide_on_rebuild(host: Host, record: Ownership) -> Ownership:
+    """The record, without a rebuild request that this boot must not act on."""
+    if not record.rebuild:
+        return record
+
+    found = marker.read(host.paths.marker)
+    has_served = found is not None and found.member_since is not None and found.rebuild != record.rebuild
+    has_own_data = has_served and record.data in (None, host.instance.data) and not has_no_broker_data(host)
+    if has_own_data and not may_discard_data(host, record):
+        log.info("rebuild requested at %s: trying the node's data first", record.rebuild)
+        return replace(record, rebuild=None)
+
+    if not host.fence.record_rebuild_begun(record.rebuild):
+        raise NotYet("the rebuild request or the node's owner has just changed")
+    return record
 
 
 def _wait_for_the_last_instance(host: Host) -> None:

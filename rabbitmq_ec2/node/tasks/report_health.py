@@ -9,6 +9,7 @@ import contextlib
 from typing import Any
 
 from rabbitmq_ec2.cluster.errors import NotYet, Unreachable
+from rabbitmq_ec2.node.crash_loop import CrashLoop
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.packages.compile_plugin import NAME as OWN
 from rabbitmq_ec2.node.packages.delayed_plugin import ARCHIVED
@@ -25,11 +26,15 @@ class ReportHealth:
         self._host = host
         self._said: dict[str, Any] = {}
         self._said_at = float("-inf")
+        self._crash_loop = CrashLoop(host.services, host.clock)
 
     def __call__(self) -> None:
         host = self._host
         mounted = host.mount.is_there
-        seen = {"mounted": mounted, "consul": self._consul(), "versions": self._versions()}
+        versions = self._versions()
+        host.crash_loop = self._crash_loop.check(answers="rabbitmq" in versions)
+
+        seen = {"mounted": mounted, "consul": self._consul(), "versions": versions, "crash_loop": host.crash_loop}
         seen["failing_tasks"] = host.failing_tasks
         seen["probe"] = host.probe.copy()
         if seen == self._said and host.clock.monotonic() - self._said_at < REPORT_EVERY_SECONDS:
@@ -37,7 +42,7 @@ class ReportHealth:
         self._said, self._said_at = seen, host.clock.monotonic()
         item = {"instance_id": host.instance_id, "updated_at": host.clock.stamp(), "drains_on_request": True, **seen}
         item |= {"storage": host.mount.kind, "volume": host.mount.usage()}
-        item |= {"skips_crashed_queues": True, "skips_hung_queues": True}
+        item |= {"skips_crashed_queues": True, "skips_hung_queues": True, "starts_rebuilds": True}
         host.table.put(f"health/{host.node}", {**item, **self._storage(mounted)})
 
     def _storage(self, mounted: bool) -> dict[str, Any]:

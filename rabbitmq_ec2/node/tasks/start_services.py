@@ -1,7 +1,7 @@
 """Starts the services that systemd does not restart.
 
 systemd restarts a service that exits, but not one that was stopped or could not start while the node's storage was
-unmounted. Nor does it repeat a boot that raised Refusal.
+unmounted.
 """
 
 from __future__ import annotations
@@ -20,21 +20,10 @@ class StartServices:
 
     def __init__(self, host: Host) -> None:
         self._host, self._down = host, Steady(host.clock, DOWN_SECONDS)
-        self._order: str | None = None
 
     def __call__(self) -> None:
         boot, *states = self._host.services.states(BOOT, CONSUL, RABBITMQ)
-        if boot == "failed":
-            self._boot_again_if_ordered()
         if self._down.note(boot == "active" and any(state in DOWN for state in states)):
             log.warning("Consul is %s, RabbitMQ %s: rerunning the boot to start them", *states)
             self._host.services.restart(BOOT)
             self._down.acted()
-
-    def _boot_again_if_ordered(self) -> None:
-        """Boot again for a new rebuild request, which a boot that refused a lost data directory waits for."""
-        order = self._host.fence.read().rebuild
-        if order and order != self._order:
-            log.info("rebuild requested at %s: booting again", order)
-            self._host.services.restart(BOOT)
-            self._order = order

@@ -80,7 +80,8 @@ def test_tasks_rest_while_the_node_stops_but_the_lifecycle_and_the_audit_trail_g
 
     assert running() == names
     host.leaving.set()
-    assert running() == names - {"services", "split", "broker", "instance", "message backup", "streams", "file locks"}
+    resting = {"services", "rebuild", "split", "broker", "instance", "message backup", "streams", "file locks"}
+    assert running() == names - resting
     host.stopping.set()
     assert running() == {"lifecycle", "logins"}
 
@@ -206,22 +207,6 @@ def test_a_systemd_that_does_not_answer_starts_nothing(watch: Watch) -> None:
     watch.world.programs.on("systemctl", code=None, output="timed out after 30 s")
     watch.look(10)
     assert watch.world.programs.ran("systemctl", "restart") == []
-
-
-def test_a_refused_boot_begins_again_once_for_an_order_to_rebuild(watch: Watch) -> None:
-    watch.world.systemd.states[BOOT] = "failed"
-    assert watch.look(1) == []
-    watch.world.dynamodb.put(f"node/{NODE}", owner=ME, rebuild="2026-03-01T00:00:00+00:00")
-    for _ in range(3):
-        watch.world.systemd.states[BOOT] = "failed"
-        assert watch.look(1) == [("restart", BOOT)]
-
-
-@pytest.mark.parametrize("state", ["active", "activating"])
-def test_a_boot_that_did_not_refuse_is_not_disturbed_by_an_order(state: str, watch: Watch) -> None:
-    watch.world.dynamodb.put(f"node/{NODE}", owner=ME, rebuild="2026-03-01T00:00:00+00:00")
-    watch.world.systemd.states[BOOT] = state
-    assert watch.look(3) == []
 
 
 # -- ownership ---------------------------------------------------------------------------------------------------------

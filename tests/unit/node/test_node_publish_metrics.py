@@ -376,3 +376,9 @@ def test_deleted_queues_and_those_of_the_probe_are_left_out(world, publish):
     publish()
     assert (sent(world)[names.QUEUES], sent(world)[names.HELD]) == (1, 0)
     assert [one["name"] for one in world.dynamodb.item(f"queues/{NODE}")["longest"]] == ['a "b"']
+
+
+def test_the_report_names_the_queue_behind_the_alarm(world, publish):
+    publish()
+    fullest = world.dynamodb.item(f"queues/{NODE}")["fullest"][0]
+    assert (fullest["name"], fullest["setting"], fullest["percent"]) == ("orders", "max_length_bytes", 50)

@@ -6,6 +6,8 @@ from typing import Any
 import pytest
 
 from rabbitmq_ec2.cluster.commands import Result
+from rabbitmq_ec2.node.crash_loop import CrashLoop
+from rabbitmq_ec2.node.machine.services import RABBITMQ
 from rabbitmq_ec2.node.tasks.report_health import ReportHealth
 from tests.unit.node.world import ME, NODE, World, set_mounted
 
@@ -36,6 +38,8 @@ def test_a_healthy_node_tells_its_latency_its_consul_and_its_versions(world: Wor
         "drains_on_request": True,
         "skips_crashed_queues": True,
         "skips_hung_queues": True,
+        "starts_rebuilds": True,
+        "crash_loop": "",
         "failing_tasks": {},
         "probe": {"state": "pending"},
         "storage": "EFS",
@@ -93,3 +97,28 @@ def test_a_change_of_the_probe_is_reported_at_once(world):
     host.probe = {"state": "failing", "function": "confirms", "error": "no confirm"}
     report()
     assert world.dynamodb.item(f"health/{NODE}")["probe"] == host.probe
+
+
+@pytest.mark.parametrize(
+    ("restarts", "is_loop"),
+    [
+        ([0, 1, 2], True),
+        ([0, None, 1, None, 2], True),
+        ([7, 8, 8, 8], False),
+        ([0, 1, *[None] * 7, 2, 3], False),
+        ([0, 5, 0, 1], False),
+        ([0, 5, None], False),
+    ],
+)
+def test_only_a_broker_that_keeps_restarting_is_in_a_crash_loop(world, restarts, is_loop):
+    """`restarts` is systemd's count every 10 s, or None while the broker answers."""
+    loop = CrashLoop(world.host().services, world.clock)
+    world.systemd.states[RABBITMQ] = "activating"
+    world.systemd.printed[RABBITMQ] = "error: bad header"
+
+    for count in restarts:
+        world.systemd.restarts[RABBITMQ] = count
+        found = loop.check(answers=count is None)
+        world.clock.sleep(10)
+
+    assert found == ("error: bad header" if is_loop else "")
