@@ -194,7 +194,8 @@ def test_consumers_receive_every_confirmed_message(lab, changed_project):
     account("new limits")
 
     together(Team.publish_and_retry_some)
-    assert "the cluster is healthy" in cli("roll", "--yes").stdout
+    assert "replaced: rabbitmq-" in (rolled := cli("roll", "--yes").stdout)
+    assert "is stopped on" not in rolled
     account("roll")
 
     together(Team.publish_and_retry_some)

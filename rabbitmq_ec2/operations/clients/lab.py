@@ -50,8 +50,8 @@ class Lab:
             self.fault(*undo)
 
 
-def run(command: Sequence[str], limit: float) -> None:
-    """Run a command of this project to its end, for `limit` seconds at most. Raises OperationError when it fails."""
+def run(command: Sequence[str], limit: float) -> str:
+    """The output of a command of this project, which may take `limit` seconds. Raises OperationError when it fails."""
     try:
         done = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True, timeout=limit, check=False)
     except subprocess.TimeoutExpired:
@@ -63,3 +63,4 @@ def run(command: Sequence[str], limit: float) -> None:
             f"`{' '.join(command[1:])}` ended with {done.returncode}: {(done.stderr or done.stdout).strip()}",
             "Run it manually.",
         )
+    return done.stdout

@@ -33,6 +33,8 @@ class Node:
     launched_at: datetime | None = None
     is_outdated: bool = False
     """Launched from a launch template with other content than the one that the group has now."""
+    crash_loop: str = ""
+    """The last error of a broker that keeps restarting."""
 
     @property
     def serves(self) -> bool:
@@ -62,6 +64,8 @@ class Node:
             return f"instance {self.lifecycle_state}, {self.state_reason or 'no report yet'}"
         if self.is_ready:
             return "ready"
+        if self.crash_loop and not self.has_failed and self.boot.step in ("rabbitmq", "serving", "ready"):
+            return f"RabbitMQ is in a crash loop (docs/runbook.md#crash-loop): {self.crash_loop}"
         if self.boot.state == "ready":
             return "waiting for the load balancers' health checks"
         return f"{self.boot.step}: {self.boot.detail}" if self.boot.detail else self.boot.step
@@ -81,8 +85,9 @@ def read_nodes(deployment: Deployment) -> list[Node]:
     by_name = {group["AutoScalingGroupName"]: group for group in groups}
     instances = {name: _current_instance(group) for name, group in by_name.items()}
     machines = _machines(deployment, [i["InstanceId"] for i in instances.values() if i])
-    items = NodeTable(deployment).items([f"boot/{name}" for name in names])
-    reports = {identifier.removeprefix("boot/"): record(Report, item) for identifier, item in items.items()}
+    items = NodeTable(deployment).items([f"{kind}/{name}" for name in names for kind in ("boot", "health")])
+    reports = {name: record(Report, items[f"boot/{name}"]) for name in names if f"boot/{name}" in items}
+    crash_loops = {item["instance_id"]: item["crash_loop"] for item in items.values() if "crash_loop" in item}
     target_groups = sorted({arn for group in groups for arn in group.get("TargetGroupARNs", [])})
     health, templates = target_health(deployment.aws, target_groups), Templates(deployment.aws.ec2)
     nodes = []
@@ -105,6 +110,7 @@ def read_nodes(deployment: Deployment) -> list[Node]:
                 {group: states.get(instance_id, "absent") for group, states in health.items()},
                 machine.get("LaunchTime"),
                 templates.differ(Template.of(instance), Template.of(by_name[identity.name])),
+                crash_loops.get(instance_id, ""),
             )
         )
     return nodes

@@ -20,6 +20,7 @@ from rabbitmq_ec2.operations.clients.retries import poll
 from rabbitmq_ec2.operations.clients.stacks import Stack, abandoned, clear_failed_creations, read_stacks, refuse_blocked
 from rabbitmq_ec2.operations.deploy.approval import require_approval
 from rabbitmq_ec2.operations.deploy.changes import refuse_impossible
+from rabbitmq_ec2.operations.deploy.volumes import require_rebuild_requests
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.preflight.run import SUBJECTS, UPGRADE, preflight
 from rabbitmq_ec2.operations.preflight.screen import demand
@@ -82,6 +83,8 @@ def _deploy(
     with console.status("Comparing the stacks with what is deployed"):
         assembly = synthesised()
         refuse_impossible(environment, aws, assembly)
+    if not is_first:
+        require_rebuild_requests(Deployment(environment, aws))
     if not approve:
         require_approval(environment, assembly, console)
     clear_failed_creations(environment, aws, lambda text: console.print(text, markup=False, soft_wrap=True))
@@ -120,17 +123,25 @@ def _watch(cdk: CdkRun, environment: Environment, aws: Aws, console: Console, pr
     """Shows stacks and nodes while cdk runs. Raises OperationError as soon as the outcome is certain."""
     refusal: OperationError | None = None
     stacks: dict[str, Stack] = {}
+    old_instances: set[str | None] | None = None
     while (code := cdk.poll()) is None:
         with suppress(BotoCoreError, ClientError):  # cdk goes on, whether we can look or not
             stacks = read_stacks(environment, aws)
         nodes = _nodes_so_far(environment, aws)
+        if old_instances is None:
+            old_instances = {node.instance_id for node in nodes}
+
         failed = [node for node in nodes if node.has_failed]
-        if failed:
-            refusal = _refused(failed)
-            cluster = stacks.get(environment.stack_name("cluster"))
-            if cluster and cluster.status == _CREATING:
-                # Nothing to roll back to, and CloudFormation would wait for the others' half an hour.
-                raise refusal
+        cluster = stacks.get(environment.stack_name("cluster"))
+        if failed and cluster and cluster.status == _CREATING:
+            # Nothing to roll back to, and CloudFormation would wait for the others' half an hour.
+            raise _refused(failed)
+
+        # The instances from before the deployment and from its rollback may fail for the fault that it was to repair.
+        launched = [node for node in failed if node.instance_id not in old_instances and not node.is_outdated]
+        if launched and refusal is None:
+            refusal = _refused(launched)
+
         states = [f"stack {name}: {stack.status}" for name, stack in sorted(stacks.items())]
         progress.show(nodes, "cdk deploy", states)
         time.sleep(_POLL_SECONDS if environment.is_emulated else _AWS_POLL_SECONDS)

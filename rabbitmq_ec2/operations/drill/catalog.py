@@ -10,6 +10,7 @@ from rabbitmq_ec2.operations.drill.crashes import Pattern
 from rabbitmq_ec2.operations.drill.faults import Fault
 from rabbitmq_ec2.operations.drill.faults.backups import lose_queues, restore_vhost, ten_backups
 from rabbitmq_ec2.operations.drill.faults.busy_roll import roll_busy, roll_saturated
+from rabbitmq_ec2.operations.drill.faults.corruption import corrupt_data
 from rabbitmq_ec2.operations.drill.faults.delayed_backlog import delayed_backlog
 from rabbitmq_ec2.operations.drill.faults.file_system import (
     break_efs,
@@ -293,6 +294,12 @@ DRILLS: Sequence[Drill] = (
     loss_drill("die-at-every-step", "a replacement is lost at each step of its boot", NOTHING_LOST, die_at_every_step),
     Drill(
         "empty-directory", "a node finds its directory empty", "refuses; `node rebuild` recovers it", empty_directory
+    ),
+    Drill(
+        "corrupt-data",
+        "a node's metadata log is corrupt",
+        "`status` names the crash loop, and `node rebuild` recovers it; quorum queues lose no confirmed message",
+        corrupt_data,
     ),
     Drill("roll", "all three replaced, one after the other", SMOOTH, roll, in_aws=True, max_gap=2, max_balanced_gap=5),
     Drill(

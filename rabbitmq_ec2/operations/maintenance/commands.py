@@ -2,22 +2,27 @@
 
 from dataclasses import asdict
 from datetime import UTC, datetime
+from functools import partial
 from typing import Annotated
 
 import typer
 
+from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.operations.cli import Env, Json, Yes, console, progress_to, reported, show
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.environment import find_environment
 from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
+from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.logs import begin
+from rabbitmq_ec2.operations.maintenance.rebuild import MANUAL, lost_queues, not_begun, restore_commands
 from rabbitmq_ec2.operations.maintenance.repair import (
     break_lock,
     look_at_lock,
     order_rebuild,
     rebuild_objections,
     release,
+    volume_error,
 )
 from rabbitmq_ec2.operations.maintenance.replace import (
     end,
@@ -29,7 +34,7 @@ from rabbitmq_ec2.operations.maintenance.replace import (
     wait_until_safe,
 )
 from rabbitmq_ec2.operations.maintenance.replace import roll as replace_one_by_one
-from rabbitmq_ec2.operations.status.survey import survey
+from rabbitmq_ec2.operations.status.survey import Survey, survey
 from rabbitmq_ec2.operations.status.virtual_hosts import closing_warnings
 
 node_commands = typer.Typer(no_args_is_help=True, help="Terminate, rebuild or release one node.")
@@ -70,10 +75,21 @@ def roll(
     again = "--only-outdated" if only_outdated else f"--since {begun.isoformat(timespec='seconds')}"
     say(f"to resume after an interruption: rabbitmq-ec2 roll --env {env} --yes {again}")
     done = [node.name for node in replace_one_by_one(deployment, since=begun, only_outdated=only_outdated, say=say)]
-    wait_until_safe(deployment, say)
-    warnings = closing_warnings(deployment)
-    result = f"replaced: {', '.join(done) or 'nothing'}{'' if warnings else '; the cluster is healthy'}"
+
+    seen = wait_until_safe(deployment, say)
+    warnings = [finding.what for finding in seen.findings] + closing_warnings(deployment)
+    result = f"replaced: {', '.join(done) or 'nothing'}; {_verdict(seen, warnings)}"
     show({"replaced": done, "warnings": warnings}, as_json, [result, *(f"warning: {line}" for line in warnings)])
+
+
+def _verdict(seen: Survey, warnings: list[str]) -> str:
+    if warnings:
+        return "all nodes are ready, but the cluster has problems"
+
+    pending = [name for name, told in seen.current_health().items() if told.probe.get("state") == "pending"]
+    if pending:
+        return f"all nodes are ready, and the probe has no result yet on {', '.join(pending)}"
+    return "the cluster is healthy"
 
 
 @node_commands.command("terminate")
@@ -113,31 +129,70 @@ def node_terminate(
 @node_commands.command("rebuild")
 @reported
 def node_rebuild(node: NodeName, env: Env = "local", yes: Yes = False, as_json: Json = False) -> None:
-    """Remove a node whose data is lost from the cluster, and rejoin it as an empty member."""
+    """Rejoin a node whose data is lost or corrupt as an empty member. This deletes its classic queues."""
     deployment = Deployment(find_environment(env))
-    found = find(read_nodes(deployment), node)
-    against = rebuild_objections(deployment, found)
-    if against:
+    seen = survey(deployment)
+    found = find(seen.nodes, node)
+    record = seen.ownership[found.name]
+    say = progress_to(as_json)
+
+    # A second request would discard what the first has copied so far.
+    failed_volume = volume_error(seen, found)
+    is_stuck = found.has_failed or found.crash_loop or failed_volume
+    running = record.rebuild if record.is_rebuilding and not is_stuck else None
+    if running:
+        say(f"the rebuild requested at {running} is running; afterward, restore its classic queues ({MANUAL})")
+    elif against := rebuild_objections(deployment, found):
         raise OperationError(
             f"refusing to rebuild {found.name}: {'; '.join(against)}",
-            "A rebuild requires a stopped node and two healthy peers, which hold the only copies of the data.",
+            "A rebuild requires two healthy peers, which hold the only copies of the data, and a node whose broker is "
+            "down or whose volume has failed. `status` can take a minute to show a failed volume.",
             ExitCode.REFUSED,
         )
-    say = progress_to(as_json)
+
+    lost = [] if running else lost_queues(deployment, found)
+    for queue in lost:
+        say(f"the rebuild deletes the classic queue {queue.name} in {queue.vhost}, with its bindings and messages")
     if not yes:
-        say(f"dry run: --yes restarts {found.name} ({found.instance_id}) empty and moves its old data aside")
+        effect = (
+            "waits for it"
+            if running
+            else f"restarts {found.name} ({found.instance_id}) empty and moves its old data aside"
+        )
+        say(f"dry run: --yes {effect}")
         return
-    order = order_rebuild(deployment, found)
-    say(f"rebuild requested at {order}; the node's agent starts it within seconds")
-    new = wait_until_ready_again(deployment, found.name, say, before=found)
-    lines = [f"{new.name} is a member again, and ready"]
-    if not new.is_ready:
+
+    order = running or order_rebuild(deployment, found)
+    commands = restore_commands(lost, order, env)
+    steps = [f"once the node is rebuilt, restore its classic queues and bindings: {one}" for one in commands]
+    for line in (f"rebuild requested at {order}", *steps):
+        say(line)
+
+    told = seen.health.get(found.name)
+    has_old_agent = told is None or not told.starts_rebuilds
+    if has_old_agent and not found.has_failed and not failed_volume:
+        say("a node of release 0.9 or earlier begins only after `sudo systemctl restart --no-block rabbitmq-node-boot`")
+
+    new = found
+    if not failed_volume:
+        check = partial(not_begun, deployment, found, order)
+        new = wait_until_ready_again(deployment, found.name, say, before=found, check=check)
+
+    if failed_volume or not new.is_ready:
         lines = [
-            f"{new.name} is not rebuilt yet, because it cannot use its volume ({new.progress})",
+            f"{new.name} is not rebuilt yet, because it cannot use its volume ({failed_volume or new.progress})",
             f"The request stays recorded. Name a new, empty volume for {new.availability_zone} in ebs.existing, and "
             "deploy (docs/storage.md).",
         ]
-    show({"node": new.as_dict(), "ordered_at": order}, as_json, lines)
+    elif has_old_agent or Ownership.of(NodeTable(deployment), new.name).rebuild_begun == order:
+        lines = [f"{new.name} is a member again, and ready"]
+        lines += [f"its classic queues receive nothing until you run: {one}" for one in commands]
+    else:
+        lines = [f"{new.name} has recovered with its own data, so it was not rebuilt"]
+        lost, commands = [], []
+
+    document = {"node": new.as_dict(), "ordered_at": order, "classic_queues": list(map(asdict, lost))}
+    show(document | {"restore_commands": commands}, as_json, lines)
 
 
 @node_commands.command("release")

@@ -13,7 +13,7 @@ from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.maintenance.replace import find
-from rabbitmq_ec2.operations.status.survey import age_seconds, instance_lives, survey
+from rabbitmq_ec2.operations.status.survey import Survey, age_seconds, instance_lives, survey
 
 CHANGED_REMEDY = "The state changed concurrently. Check `status` before retrying."
 
@@ -24,7 +24,7 @@ def rebuild_objections(deployment: Deployment, node: Node) -> list[str]:
     found = []
     if seen.broker is None:
         return [*seen.missing, "the node would have no peers to join"]
-    if seen.broker.running.get(f"rabbit@{node.name}"):
+    if seen.broker.running.get(f"rabbit@{node.name}") and not volume_error(seen, node):
         found.append(f"{node.name} is running: there is nothing to rebuild")
     others = [f"rabbit@{other.name}" for other in seen.nodes if other.name != node.name]
     found += [f"{name} is not running" for name in others if not seen.broker.running.get(name)]
@@ -36,6 +36,12 @@ def rebuild_objections(deployment: Deployment, node: Node) -> list[str]:
     if seen.ownership[node.name].owner != node.instance_id:
         found.append(f"{node.instance_id} does not own the node yet")
     return found
+
+
+def volume_error(seen: Survey, node: Node) -> str:
+    """Why the node cannot write to its EBS volume, if so. Its broker may still count as running."""
+    told = seen.current_health().get(node.name)
+    return told.write_error if told and told.storage == "EBS" else ""
 
 
 def order_rebuild(deployment: Deployment, node: Node) -> str:

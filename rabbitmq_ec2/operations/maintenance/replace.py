@@ -15,17 +15,18 @@ from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.status.survey import Survey, survey
 from rabbitmq_ec2.replacement import driver
-from rabbitmq_ec2.settings.node_alarms import NODE_ALARMS
+from rabbitmq_ec2.settings.alarm_names import BLOCKING, alarm_kind
 
 REPLACED_LIMIT_SECONDS = 3600.0
 """About what a deployment gives one node."""
 
 POLL_SECONDS = 2.0
 
-NEVER_STOP_A_ROLL = (*(f"-{alarm.name}:" for alarm in NODE_ALARMS if not alarm.stops_roll), "-stale-backup-")
-
 OF_ROTATIONS = ("-rotation-function:", "-unfinished-rotation:")
 """Alarms that only another rotation ends."""
+
+JOIN_SECRETS = ("erlang-cookie:", "consul-gossip-key:")
+"""A replacement cannot join its peers with another value of these than theirs."""
 
 Say = Callable[[str], None]
 Found = TypeVar("Found")
@@ -42,8 +43,18 @@ def objections(seen: Survey, but: Sequence[str] = ()) -> list[str]:
         found.append(f"{seen.lock.holder_node} holds the maintenance lock ({seen.lock.reason})")
     if seen.alarms is None:
         found.append("the alarms cannot be read")
-    unimportant = (*NEVER_STOP_A_ROLL, *but)
-    return found + [f"alarm {what}" for what in seen.alarms or () if not any(name in what for name in unimportant)]
+
+    blocking = [alarm for alarm in seen.alarms or () if _makes_loss_unsafe(seen, alarm)]
+    return found + [f"alarm {alarm}" for alarm in blocking if not any(name in alarm for name in but)]
+
+
+def _makes_loss_unsafe(seen: Survey, alarm: str) -> bool:
+    kind = alarm_kind(seen.cluster, alarm.partition(":")[0])
+    if kind != "unfinished-rotation":
+        return kind in BLOCKING
+
+    # An old value that is only overdue for revocation keeps no node out.
+    return any(what.startswith(JOIN_SECRETS) and "still use" not in what for what in seen.unfinished_rotations())
 
 
 def objections_to_replacing(seen: Survey, node: Node) -> list[str]:
@@ -60,7 +71,7 @@ def remedied_by_replacing(seen: Survey, node: Node) -> tuple[str, ...]:
     peers = tuple(f"{other.name}:" for other in seen.nodes if other.name != node.name)
     if any(finding.what.startswith(peers) for finding in seen.findings):
         return ()
-    return ("-local-disk:", "-efs-write-time:")
+    return ("-efs-write-time:",)
 
 
 def find(nodes: Sequence[Node], name: str) -> Node:
@@ -106,21 +117,24 @@ def wait_until_replaced(
     return _wait(f"{name} to be replaced", look, say, limit)
 
 
-def wait_until_ready_again(deployment: Deployment, name: str, say: Say, *, before: Node) -> Node:
+def wait_until_ready_again(
+    deployment: Deployment, name: str, say: Say, *, before: Node, check: Callable[[], str] = str
+) -> Node:
     """Wait until the node is ready, whatever its last boot said.
 
     A boot that stops later than `before` ends the wait: the node is returned if its EBS volume is the cause, else
-    OperationError is raised.
+    OperationError is raised. `check` says what else to wait for, if anything.
     """
 
     def look() -> Node | str:
+        pending = check()  # first, because load balancers take a while to notice that a broker is down
         node = find(read_nodes(deployment), name)
         if node.boot and node.boot != before.boot:
             if node.boot.state in ("failed", "retrying") and node.boot.step == "storage" and deployment.environment.ebs:
                 return node
             if node.has_failed:
                 raise OperationError(f"{name} stopped again at {node.progress}", node.boot.remedy, ExitCode.FAILED)
-        return node if node.is_ready else node.progress
+        return pending or (node if node.is_ready else node.progress)
 
     return _wait(f"{name} to be ready", look, say, REPLACED_LIMIT_SECONDS)
 
@@ -132,7 +146,7 @@ def wait_until_safe(deployment: Deployment, say: Say) -> Survey:
         seen = survey(deployment)
         return "; ".join(objections(seen)) or seen
 
-    return _wait("the cluster to be healthy", look, say, REPLACED_LIMIT_SECONDS)
+    return _wait("the cluster to be fully replicated and its alarms to clear", look, say, REPLACED_LIMIT_SECONDS)
 
 
 def to_replace(nodes: Sequence[Node], *, since: datetime, only_outdated: bool) -> list[Node]:

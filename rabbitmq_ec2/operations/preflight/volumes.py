@@ -44,10 +44,13 @@ def kept_volumes(target: Target) -> Iterator[Finding]:
         usable_volumes(target.aws.ec2, name, existing, is_first=is_first)
     except RejectedError as error:
         yield fault(error.what, target.field("ebs.existing"), error.remedy)
-    if existing or not is_first:
+    if len(existing) == len(target.environment.nodes) or not is_first:
         return
     filters = [{"Name": "tag:rabbitmq-cluster", "Values": [name]}, {"Name": "status", "Values": ["available"]}]
     if kept := listed(target.aws.ec2, "describe_volumes", "Volumes", Filters=filters):
+        # An entry that is left from a replacement says which of its zone's volumes served last.
+        replaced = {one["AvailabilityZone"] for one in kept if one["VolumeId"] in existing.values()}
+        kept = [one for one in kept if one["AvailabilityZone"] not in replaced or one["VolumeId"] in existing.values()]
         kept.sort(key=lambda one: (one["AvailabilityZone"], one["CreateTime"]))
         if len({one["AvailabilityZone"] for one in kept}) == len(kept):
             entries = ", ".join(f"{one['AvailabilityZone']}: {one['VolumeId']}" for one in kept)
@@ -56,8 +59,9 @@ def kept_volumes(target: Target) -> Iterator[Finding]:
             line = "{VolumeId} in {AvailabilityZone}, {Size} GiB, created {CreateTime:%Y-%m-%d %H:%M} UTC"
             entries = "; ".join(line.format(**one) for one in kept)
             remedy = f"To adopt their data, name in `ebs.existing` the three that last served together: {entries}."
+        outcome = "" if existing else "; the new cluster will start empty"
         yield note(
-            "volumes of an earlier cluster of this name exist; the new cluster will start empty",
+            f"volumes of an earlier cluster of this name exist{outcome}",
             f"EBS, {target.place}",
             remedy,
         )

@@ -37,6 +37,7 @@ def status(env: Env = "local", as_json: Json = False) -> None:
         warnings.append(f"rabbitmq-ec2 {installed} is older than the cluster's {deployed}: update it before deploying")
     running = [version for told in seen.current_health().values() if (version := told.versions.get("rabbitmq"))]
     warnings += support_warnings(running, seen.at.date())
+    warnings += seen.full_queues()
     connections: dict[str, int] = {}
     teams: list[TeamUse] = []
     if seen.broker:

@@ -135,6 +135,7 @@ def _facts(seen: Survey) -> list[tuple[str, str]]:
         )
     else:
         facts.append(("Lock", "free"))
+    facts += [("Drain", drain) for drain in seen.drains()]
     if seen.backups:
         facts.append(("Backup", "; ".join(f"{kind}: {_backup(one, seen.at)}" for kind, one in seen.backups.items())))
     if seen.alarms is not None:

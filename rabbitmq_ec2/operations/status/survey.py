@@ -26,14 +26,16 @@ from rabbitmq_ec2.cluster.metric_names import RANKS
 from rabbitmq_ec2.cluster.node_table import record
 from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.cluster.queue_names import shared_names
-from rabbitmq_ec2.cluster.report import SLOW_WRITE_MS, Health, QueueReport
+from rabbitmq_ec2.cluster.report import SLOW_WRITE_MS, Health, QueueReport, Report
 from rabbitmq_ec2.operations.clients.aws import listed
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import OperationError
+from rabbitmq_ec2.settings.alarm_names import alarm_kind
 from rabbitmq_ec2.settings.findings import Finding as Finding
+from rabbitmq_ec2.settings.node_alarms import FULL_PERCENT
 
 HUNG_RUNBOOK = "docs/runbook.md#hung-queues"
 
@@ -108,6 +110,25 @@ class Survey:
     """Whether messages are backed up on a schedule. Otherwise no later backup would clear a failure."""
     stopped_virtual_hosts: Sequence[str] = ()
     """One line for each. Only `status` fills it in, because that can take seconds."""
+    departures: dict[str, Report] = field(default_factory=dict)
+    """The last report of each node's drain, which may be long over."""
+
+    def drains(self) -> list[str]:
+        """What each instance that is leaving its node does or waits for."""
+        return [
+            f"{name} ({report.instance_id}): {report.detail}"
+            for name, report in self.departures.items()
+            if report.detail and report.instance_id == self.ownership[name].owner
+            if age_seconds(report.updated_at, self.at) < STALE_SECONDS
+        ]
+
+    def full_queues(self) -> list[str]:
+        """A line for each queue that is above the threshold of the alarm `full-queue`, the fullest first."""
+        reports = sorted(self._recent_reports(), key=lambda report: report.updated_at)
+        latest = {(queue["vhost"], queue["name"]): queue for report in reports for queue in report.fullest}
+        line = "queue {name} in {vhost}: at {percent:.0f}% of {setting} {limit:.0f} (docs/runbook.md#full-queue)"
+        ranked = sorted(latest.values(), key=lambda queue: -queue["percent"])
+        return [line.format(**queue) for queue in ranked if queue["percent"] > FULL_PERCENT]
 
     def longest_queues(self) -> list[tuple[str, str, int]]:
         """Virtual host, name and messages of the longest queues that are not empty, as the nodes saw them last."""
@@ -150,6 +171,7 @@ class Survey:
         nodes = [node.name for node in self.nodes]
         short = self.broker.without_member
         working = [queue for queue in self.broker.queues if (queue.vhost, queue.name) not in self.broker.crashed]
+        working = [one if one.vhost == "/" else replace(one, name=f"{one.name} in {one.vhost}") for one in working]
         said = (
             missing_nodes(nodes, self.broker.running),
             *shared_names(self.broker.queues),
@@ -271,8 +293,9 @@ def survey(deployment: Deployment) -> Survey:
     nodes = read_nodes(deployment)
     names = [node.name for node in nodes]
     backups = {kind: f"backup/{kind}" for kind in (DEFINITIONS, MESSAGES)}
+    kinds = ("node", "health", "queues", "departure")
     items = NodeTable(deployment).items(
-        [LOCK, *backups.values(), *(f"{kind}/{name}" for name in names for kind in ("node", "health", "queues"))]
+        [LOCK, *backups.values(), *(f"{kind}/{name}" for name in names for kind in kinds)]
     )
     held = record(Lock, items[LOCK]) if LOCK in items else None
     reports = [record(QueueReport, items[f"queues/{name}"]) for name in names if f"queues/{name}" in items]
@@ -305,6 +328,7 @@ def survey(deployment: Deployment) -> Survey:
         missing,
         backups={kind: record(State, items.get(name, {})) for kind, name in backups.items()},
         backs_up_messages=bool(environment.message_backup_minutes),
+        departures={name: record(Report, items[f"departure/{name}"]) for name in names if f"departure/{name}" in items},
     )
 
 
@@ -332,17 +356,21 @@ def without_deleted(reports: list[QueueReport], broker: Broker) -> list[QueueRep
         return reports
     queues = broker.get("queues?disable_stats=true&columns=vhost,name", list)
     exist = {(one["vhost"], one["name"]) for one in queues}
-    return [replace(one, longest=[q for q in one.longest if (q["vhost"], q["name"]) in exist]) for one in reports]
+
+    def existing(told: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+        return [queue for queue in told if (queue["vhost"], queue["name"]) in exist]
+
+    return [replace(one, longest=existing(one.longest), fullest=existing(one.fullest)) for one in reports]
 
 
 def read_alarms(deployment: Deployment) -> list[str]:
     """The cluster's alarms in effect, each with its description. CloudWatch's own reason only lists data points."""
-    prefix = f"{deployment.environment.cluster_name}-"
-    alarms = listed(deployment.aws.cloudwatch, "describe_alarms", "MetricAlarms", AlarmNamePrefix=prefix)
+    cluster = deployment.environment.cluster_name
+    alarms = listed(deployment.aws.cloudwatch, "describe_alarms", "MetricAlarms", AlarmNamePrefix=f"{cluster}-")
     return [
         f"{one['AlarmName']}: {one.get('AlarmDescription') or one.get('StateReason', '')}"
         for one in alarms
-        if one["StateValue"] == "ALARM"
+        if one["StateValue"] == "ALARM" and alarm_kind(cluster, one["AlarmName"])
     ]
 
 

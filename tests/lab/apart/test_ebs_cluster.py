@@ -1,5 +1,7 @@
 """A cluster on EBS, in what the drills do not show. The tests run in order, on one lab and one backlog."""
 
+import json
+import re
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -10,8 +12,9 @@ import pytest
 from rabbitmq_ec2.lab.control import ask
 from rabbitmq_ec2.lab.system import run
 from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
+from rabbitmq_ec2.operations.status.survey import survey
 from tests.lab.apart.checkouts import Checkouts, deployed, templates
-from tests.lab.deployed import Lab, wait_until_ready
+from tests.lab.deployed import PROJECT, Lab, wait_until_ready
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -182,12 +185,49 @@ def test_a_change_to_efs_is_refused_with_nothing_touched(project: Checkouts) -> 
     assert lab.deployment.aws.efs.describe_file_systems()["FileSystems"] == []
 
 
+def test_a_failed_volume_is_replaced_as_the_manual_says(project: Checkouts) -> None:
+    """Needs the AWS CLI on the PATH."""
+    lab = project.lab()
+    node = wait_until_ready(lab, lambda _: True)[1]
+    ec2, failed = lab.deployment.aws.ec2, volumes(lab)[1]["VolumeId"]
+    section = (PROJECT / "docs/storage.md").read_text().partition("### Replace a failed volume")[2]
+    look_up, create = re.findall(r"(?s)```sh\n(.*?)```", section)[:2]
+
+    def shell(script: str, **values: str) -> str:
+        values |= {"CLUSTER": lab.environment.cluster_name, "ZONE": node.availability_zone}
+        filled = re.sub(r"\b[A-Z]+\b", lambda word: values.get(word[0], word[0]), script)
+        return str(project.run(project.new, "sh", "-ec", filled))
+
+    ec2.detach_volume(VolumeId=failed, Force=True)
+    until(lambda: volumes(lab)[1]["State"] == "available", lambda: volumes(lab))
+    ec2.delete_volume(VolumeId=failed)
+
+    rows = [line.split() for line in shell(look_up).splitlines()]
+    assert len(rows) == 2
+    new = json.loads(shell(create, GIB=max((row[2] for row in rows), key=int), KEY=rows[0][3]))["VolumeId"]
+
+    until(lambda: bool(survey(lab.deployment).health[node.name].write_error), lambda: survey(lab.deployment))
+    assert "is not rebuilt yet" in cli(project, "node", "rebuild", node.name, "--yes")
+
+    project.settings["ebs"]["existing"] = {node.availability_zone: new}
+    project.save(project.new)
+    cli(project, "deploy", "--yes")
+
+    seen = survey(project.lab().deployment)
+    assert (seen.ownership[node.name].data, seen.ownership[node.name].rebuild) == (new, None)
+    assert seen.broker_objections() == []
+    journal = lab.host(instances(lab)[1]).run(["journalctl", "-u", "rabbitmq-node-agent"]).stdout
+    assert "unexpected error" not in journal
+
+
 def test_a_new_deployment_adopts_the_retained_volumes(project: Checkouts) -> None:
     lab = project.lab()
     kept = {volume["AvailabilityZone"]: volume["VolumeId"] for volume in volumes(lab)}
     project.cdk(project.new, "destroy", lab.environment.stack_name("storage"), "--force")
     left = lab.deployment.aws.ec2.describe_volumes(VolumeIds=list(kept.values()))["Volumes"]
     assert [volume["State"] for volume in left] == ["available"] * 3
+    offered = cli(project, "preflight", succeeds="existing" not in project.settings["ebs"])
+    assert all(volume in offered for volume in kept.values())
     project.settings["ebs"]["existing"] = kept
     project.save(project.new)
     cli(project, "deploy", "--yes")

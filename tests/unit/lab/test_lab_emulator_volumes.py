@@ -214,3 +214,9 @@ def test_written_bytes_reach_cloudwatch(aws: EmulatedAws) -> None:
         StartTime=datetime.now(UTC) - timedelta(minutes=5), EndTime=datetime.now(UTC), Period=60, Statistics=["Sum"],
     )  # fmt: skip
     assert [point["Sum"] for point in found["Datapoints"]] == [4096]
+
+
+def test_a_gp3_volume_from_the_api_has_the_baseline_performance(aws):
+    made = aws.ec2.create_volume(AvailabilityZone=f"{REGION}a", Size=10, VolumeType="gp3")
+    [found] = aws.ec2.describe_volumes(VolumeIds=[made["VolumeId"]])["Volumes"]
+    assert (found["Iops"], found["Throughput"]) == (3000, 125)

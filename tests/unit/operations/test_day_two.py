@@ -1,5 +1,7 @@
 """Rolls, rebuilds, the fence by force and the lock, against DynamoDB's conditions as moto has them."""
 
+import json
+import shlex
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -13,13 +15,15 @@ from typer.testing import CliRunner
 
 import rabbitmq_ec2.operations.__main__ as command_line
 from rabbitmq_ec2.cluster.lock import LOCK
+from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.cluster.report import Report
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.nodes import Node
 from rabbitmq_ec2.operations.clients.table import NodeTable
+from rabbitmq_ec2.operations.deploy.volumes import require_rebuild_requests
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.maintenance import commands as node_commands
-from rabbitmq_ec2.operations.maintenance import repair
+from rabbitmq_ec2.operations.maintenance import rebuild, repair
 from rabbitmq_ec2.operations.maintenance import replace as replacing
 from rabbitmq_ec2.operations.status import commands as status_commands
 from tests.unit.operations.test_survey import MEMBERS, NAMES, NOW, broker, health, node, queue, survey
@@ -34,6 +38,7 @@ class Cluster:
     def __init__(self, table: Any) -> None:
         self.nodes = [node(n, launched_at=OLD) for n in range(3)]
         self.seen: dict[str, Any] = {}
+        self.queues: list[dict[str, Any]] = []
         self.ended: list[str] = []
         self.living: set[str] = {"i-0", "i-1", "i-2"}
         aws = SimpleNamespace(
@@ -97,6 +102,7 @@ def cluster(table: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
         for module in (replacing, repair, node_commands):
             monkeypatch.setattr(module, "survey", look)
             monkeypatch.setattr(module, "read_nodes", nodes)
+        monkeypatch.setattr(rebuild, "broker_of", lambda _: SimpleNamespace(get=lambda *_: made.queues))
         monkeypatch.setattr(status_commands, "survey", look)
         monkeypatch.setattr(status_commands, "broker_of", lambda _: None)
         monkeypatch.setattr(status_commands, "connection_status", lambda *_: ({}, []))
@@ -234,6 +240,60 @@ def test_a_rebuild_does_not_wait_for_a_boot_that_stops_again(cluster, monkeypatc
     assert "the new reason" in said
     assert words in said
     assert cluster.item("node/mq-a")["rebuild"]
+
+
+def test_a_rebuild_names_the_classic_queues_that_it_deletes_and_how_to_restore_them(cluster):
+    own = {"vhost": "shop", "name": "it's $(mine)", "type": "classic", "node": MEMBERS[0], "durable": True}
+    others = ({"node": MEMBERS[1]}, {"type": "quorum"}, {"exclusive": True})
+    cluster.queues = [own, *(own | {"name": "spared"} | change for change in others)]
+    cluster.seen["broker"] = broker(mq_a=False)
+
+    planned = run("node", "rebuild", "mq-a").stdout
+    assert "it's $(mine) in shop" in planned
+    assert "spared" not in planned
+
+    done = json.loads(run("node", "rebuild", "mq-a", "--yes", "--json").stdout)
+    [words] = map(shlex.split, done["restore_commands"])
+    assert words[2:9] == ["--vhost", "shop", "--queue", own["name"], "--definitions-only", "--at", done["ordered_at"]]
+
+
+@pytest.mark.parametrize("crash_loop", ["", "bad header"])
+def test_repeating_the_command_restarts_only_a_rebuild_that_is_stuck(cluster, crash_loop):
+    order = NOW.isoformat()
+    cluster.put("node/mq-a", owner="i-0", rebuild=order, rebuild_begun=order)
+    cluster.nodes[0] = replace(cluster.nodes[0], crash_loop=crash_loop)
+    cluster.seen["broker"] = broker(mq_a=False)
+    cluster.seen["ownership"] = {"mq-a": Ownership("i-0", rebuild=order, rebuild_begun=order)}
+
+    assert run("node", "rebuild", "mq-a", "--yes").exit_code == 0
+    assert (cluster.item("node/mq-a")["rebuild"] != order) == bool(crash_loop)
+
+
+def test_the_wait_ends_once_a_request_has_expired(cluster):
+    cluster.put("node/mq-a", owner="i-0", rebuild=OLD.isoformat())
+    NodeTable(cluster.deployment).put("health/mq-a", {"starts_rebuilds": True})
+    with pytest.raises(OperationError, match="has not begun the rebuild"):
+        rebuild.not_begun(cluster.deployment, cluster.nodes[0], OLD.isoformat())
+
+
+@pytest.mark.parametrize(("storage", "code"), [("EBS", ExitCode.OK), ("EFS", ExitCode.REFUSED)])
+def test_a_failed_volume_permits_the_request_while_the_broker_still_runs(cluster, storage, code):
+    cluster.seen["health"] = {"mq-a": health(0, storage=storage, write_error="Input/output error")}
+    done = run("node", "rebuild", "mq-a", "--yes")
+    assert done.exit_code == code
+    assert ("rebuild" in cluster.item("node/mq-a")) == ("ebs.existing" in done.stdout) == (storage == "EBS")
+
+
+def test_a_members_new_volume_is_deployed_only_after_a_rebuild_request(cluster):
+    cluster.deployment.environment.ebs = SimpleNamespace(existing={"a": "vol-new"})
+    cluster.deployment.environment.node_names = {"a": "mq-a"}
+    for permitted in ({}, {"data": "vol-new"}, {"data": "vol-old", "rebuild": OLD.isoformat()}):
+        cluster.put("node/mq-a", **permitted)
+        require_rebuild_requests(cluster.deployment)
+
+    cluster.put("node/mq-a", data="vol-old")
+    with pytest.raises(OperationError, match="no rebuild was requested"):
+        require_rebuild_requests(cluster.deployment)
 
 
 # -- the fence by force ------------------------------------------------------------------------------------------------

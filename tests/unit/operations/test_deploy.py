@@ -4,17 +4,20 @@ import os
 import signal
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from rich.console import Console
 from typer.testing import CliRunner
 
 from rabbitmq_ec2.cli import app
+from rabbitmq_ec2.cluster.report import Report
 from rabbitmq_ec2.operations.clients import cdk
 from rabbitmq_ec2.operations.deploy import commands
 from rabbitmq_ec2.operations.deploy import run as deploy
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.settings.load import load_environment
+from tests.unit.operations.test_survey import node
 
 
 def test_a_second_deployment_from_the_same_folder_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -60,3 +63,16 @@ def test_sigterm_stops_the_cdk_cli(verb, tmp_path, monkeypatch):
     assert (done.exit_code, signal.getsignal(signal.SIGTERM)) == (130, before)
     with pytest.raises(ProcessLookupError):
         os.kill(int((tmp_path / "pid").read_text()), 0)
+
+
+def test_a_rollback_is_blamed_on_the_instance_that_the_deployment_launched(monkeypatch):
+    failures = {"i-before": "old volume", "i-deployed": "new volume", "i-rolled-back": "old volume"}
+    looks = iter(
+        [node(0, instance_id=one, boot=Report(one, "failed", "storage", why))] for one, why in failures.items()
+    )
+    monkeypatch.setattr(deploy, "_nodes_so_far", lambda *_: next(looks))
+    monkeypatch.setattr(deploy, "read_stacks", lambda *_: {})
+    monkeypatch.setattr(deploy, "_POLL_SECONDS", 0)
+
+    with pytest.raises(OperationError, match=r"i-deployed\) stopped at storage: new volume"):
+        deploy._watch(Mock(poll=Mock(side_effect=[None, None, None, 1])), Mock(), Mock(), Console(), Mock())

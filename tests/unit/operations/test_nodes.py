@@ -116,3 +116,11 @@ def test_an_instance_that_has_not_started_shows_what_ec2_says_of_it() -> None:
     }
     node = read_nodes(deployment([{"InstanceId": "i-new", "LifecycleState": "Pending"}], [], **pending))[0]
     assert node.progress == "instance Pending, the host image is being built"
+
+
+@pytest.mark.parametrize("state", ["ready", "booting"])
+@pytest.mark.parametrize("instance", ["i-new", "i-old"])
+def test_a_crash_loop_of_the_present_instance_is_named(state, instance):
+    health = {"id": {"S": "health/mq-a"}, "instance_id": {"S": instance}, "crash_loop": {"S": "bad header"}}
+    node = read_nodes(deployment([IN_SERVICE], [report("mq-a", "i-new", state), health], "unhealthy"))[0]
+    assert node.progress.endswith("#crash-loop): bad header") == (instance == "i-new")

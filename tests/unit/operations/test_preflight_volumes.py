@@ -69,3 +69,13 @@ def test_the_quota_must_cover_the_ceiling(world):
     assert found(world, "quotas") == []
     [fault] = found(world, "quotas", max_size_gib=20 * 1024)
     assert "50 TiB of gp3 volumes are allowed" in fault
+
+
+def test_the_entry_of_a_replaced_volume_is_completed_for_an_adoption(world):
+    original = {zone: volume(world, zone) for zone in ZONES}
+    replaced = {ZONES[1]: volume(world, ZONES[1])}
+
+    said = " ".join(found(world, existing=replaced))
+
+    assert all(f"{zone}: {identifier}" in said for zone, identifier in (original | replaced).items())
+    assert original[ZONES[1]] not in said

@@ -187,7 +187,8 @@ def test_a_rotation_that_was_broken_off_is_told_once_with_what_to_do() -> None:
 
 
 def test_the_alarm_that_a_rotation_ends_does_not_speak_against_it() -> None:
-    seen = survey(alarms=["mq-unfinished-rotation: [1] > 0"])
+    edited = QueueReport(NOW.isoformat(), unfinished=["erlang-cookie: the current value was never applied"])
+    seen = survey(alarms=["mq-unfinished-rotation: [1] > 0"], queues=[edited])
     assert objections(seen) == ["alarm mq-unfinished-rotation: [1] > 0"]
     assert objections(seen, but=OF_ROTATIONS) == []
 
@@ -331,7 +332,7 @@ def test_a_probe_that_fails_everywhere_is_named_and_lets_a_roll_deploy_the_fix()
 
 def test_only_the_node_whose_probe_fails_may_be_terminated_and_no_alarm_stops_that():
     told = {name: health(n, probe={} if n else FAILING, versions={"rabbitmq": "4"}) for n, name in enumerate(NAMES)}
-    assert objections_to_replacing(survey(health=told, alarms=["mq-delayed-messages-late: "]), node(0)) == []
+    assert objections_to_replacing(survey(health=told, alarms=["mq-memory: "]), node(0)) == []
     assert "mq-a cannot take over from mq-b" in objections_to_replacing(survey(health=told), node(1))[0]
 
 
@@ -348,7 +349,8 @@ def test_an_alarm_is_shown_with_its_description_instead_of_its_data(monkeypatch)
     firing = {"AlarmName": "mq-memory", "StateValue": "ALARM", "StateReason": "Threshold Crossed: [5.0]"}
     alarms = [firing | {"AlarmDescription": "A broker is short of memory."}, firing, firing | {"StateValue": "OK"}]
     monkeypatch.setattr("rabbitmq_ec2.operations.status.survey.listed", lambda *_, **__: alarms)
-    assert read_alarms(Mock()) == ["mq-memory: A broker is short of memory.", "mq-memory: Threshold Crossed: [5.0]"]
+    deployment = Mock(environment=Mock(cluster_name="mq"))
+    assert read_alarms(deployment) == ["mq-memory: A broker is short of memory.", "mq-memory: Threshold Crossed: [5.0]"]
 
 
 def test_a_queue_that_was_deleted_after_a_report_is_not_among_the_longest():
@@ -362,3 +364,24 @@ def test_a_backup_that_found_nothing_says_when_that_was():
     skipped = State((NOW - timedelta(minutes=4)).isoformat(), empty=True)
     shown = screen_of(survey(backups={"definitions": State(), "messages": skipped}))
     assert "definitions: none yet; messages: skipped 4 min ago, when no application had a queue" in shown
+
+
+def test_a_full_queue_is_named_once_with_its_limit_until_it_is_deleted():
+    uploads = {"vhost": "media", "name": "{up}", "setting": "max_length_bytes", "limit": 10485760.0, "percent": 110.0}
+    report = QueueReport(NOW.isoformat(), longest=[{"vhost": "/", "name": "long", "messages": 9}])
+    report = replace(report, fullest=[uploads, uploads | {"name": "fine", "percent": 80.0}])
+
+    assert survey(queues=[report, report]).full_queues() == [
+        "queue {up} in media: at 110% of max_length_bytes 10485760 (docs/runbook.md#full-queue)"
+    ]
+    assert survey(queues=without_deleted([report], Mock(get=lambda *_: []))).full_queues() == []
+
+
+def test_a_queue_without_a_leader_is_named_with_its_virtual_host():
+    assert "orders in shop (no leader)" in said(survey(broker=broker(replace(queue(leader=""), vhost="shop"))))
+
+
+@pytest.mark.parametrize(("instance", "age", "is_shown"), [("i-0", 30, True), ("i-0", 600, False), ("i-9", 30, False)])
+def test_status_shows_what_a_current_drain_waits_for(instance, age, is_shown):
+    report = Report(instance, "waiting", detail="a peer", updated_at=(NOW - timedelta(seconds=age)).isoformat())
+    assert (f"Drain   mq-a ({instance}): a peer" in screen_of(survey(departures={"mq-a": report}))) == is_shown

@@ -13,6 +13,7 @@ from rabbitmq_ec2.operations.errors import ExitCode
 from rabbitmq_ec2.operations.maintenance import commands, replace
 from rabbitmq_ec2.replacement import driver
 from tests.unit.node.fakes import BEGIN, client_error
+from tests.unit.operations.test_survey import FAILING, health, survey
 from tests.unit.replacement.model import NAMES, A, B, C, Model
 
 SINCE = (BEGIN + timedelta(seconds=200)).isoformat()
@@ -22,6 +23,7 @@ SINCE = (BEGIN + timedelta(seconds=200)).isoformat()
 def model(tmp_path, monkeypatch):
     made = Model(tmp_path)
     made.alarms = []
+    made.health_reports = survey().health
 
     def read_nodes(_):
         newest = {one.node: one for one in made.machines}
@@ -37,7 +39,7 @@ def model(tmp_path, monkeypatch):
     monkeypatch.setattr(commands, "Deployment", lambda _: SimpleNamespace(aws=made))
     monkeypatch.setattr(commands, "closing_warnings", lambda _: [])
     monkeypatch.setattr(replace, "NodeTable", lambda _: made.table)
-    monkeypatch.setattr(replace, "survey", lambda _: None)
+    monkeypatch.setattr(replace, "survey", lambda _: survey(health=made.health_reports))
     monkeypatch.setattr(replace, "objections", lambda _: made.alarms)
     monkeypatch.setattr(replace, "time", made)
     monkeypatch.setattr(driver, "Clock", lambda: made)
@@ -53,7 +55,8 @@ def test_a_stopped_virtual_host_is_named_at_the_end_and_holds_no_node(model, mon
     monkeypatch.setattr(commands, "closing_warnings", lambda _: ["virtual host shop is stopped"])
     done = roll()
     assert (done.exit_code, model.stopped) == (0, NAMES)
-    assert done.stdout.endswith(f"replaced: {A}, {B}, {C}\nwarning: virtual host shop is stopped\n")
+    verdict = "all nodes are ready, but the cluster has problems"
+    assert done.stdout.endswith(f"replaced: {A}, {B}, {C}; {verdict}\nwarning: virtual host shop is stopped\n")
 
 
 def test_each_node_is_replaced_once_and_the_same_command_then_replaces_none(model):
@@ -104,3 +107,14 @@ def test_the_operator_policy_of_earlier_releases_still_rolls(model, monkeypatch)
     done = roll()
     assert (done.exit_code, model.stopped) == (0, NAMES)
     assert "cannot be canceled" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("probe", "words"),
+    [(FAILING, "is failing on mq-c"), ({"state": "pending"}, "no result yet"), ({"state": "passing"}, "is healthy")],
+)
+def test_the_verdict_follows_the_probes(model, probe, words):
+    model.health_reports = {name: health(number, probe=probe) for number, name in enumerate(NAMES)}
+    said = " ".join(roll().stdout.split())
+    assert words in said
+    assert ("the cluster is healthy" in said) == (probe["state"] == "passing")

@@ -14,7 +14,7 @@ from moto.ec2.models.elastic_block_store import EBSBackend, Volume
 from moto.ec2.utils import generic_filter
 
 from rabbitmq_ec2.lab.emulator.ec2.required_tags import refuse_creation
-from rabbitmq_ec2.lab.emulator.overrides import adds, replaces
+from rabbitmq_ec2.lab.emulator.overrides import adds, around, replaces
 from rabbitmq_ec2.lab.emulator.refusals import Refused
 
 MODIFYING, OPTIMIZING = timedelta(seconds=2), timedelta(seconds=10)
@@ -98,6 +98,15 @@ def _modify(
         raise Refused("modification-rate")
     original = (self.size, self.iops, self.throughput, self.volume_type)
     self.modifications.append(Modification(self.id, *original, size, iops, throughput, kind))
+
+
+@around(EBSBackend, "create_volume")
+def _create_with_defaults(original: Any, self: Any, *arguments: Any, **keywords: Any) -> Any:
+    """Every gp3 volume has the baseline throughput. moto sets only the baseline IOPS."""
+    volume = original(self, *arguments, **keywords)
+    if volume.volume_type == "gp3":
+        volume.throughput = volume.throughput or BASE_THROUGHPUT
+    return volume
 
 
 @replaces(EBSBackend, "describe_volumes_modifications")

@@ -1,0 +1,70 @@
+"""What a rebuild deletes, how to bring that back, and why a requested one has not begun."""
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.cluster.ownership import Ownership
+from rabbitmq_ec2.operations.clients.broker import broker_of
+from rabbitmq_ec2.operations.clients.deployment import Deployment
+from rabbitmq_ec2.operations.clients.nodes import Node
+from rabbitmq_ec2.operations.clients.table import NodeTable
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+
+MANUAL = "docs/operations.md#rebuild-a-node"
+
+
+@dataclass(frozen=True, order=True)
+class LostQueue:
+    """A queue that exists on only one node."""
+
+    vhost: str
+    name: str
+
+
+def lost_queues(deployment: Deployment, node: Node) -> list[LostQueue]:
+    """The node's durable classic queues, which RabbitMQ deletes when it forgets the node. Raises OperationError."""
+    try:
+        columns = "vhost,name,type,node,durable,exclusive"
+        queues = broker_of(deployment).get(f"queues?disable_stats=true&columns={columns}", list)
+    except Unreachable as error:
+        raise OperationError(
+            f"cannot list the queues that a rebuild of {node.name} would delete: {error}",
+            "Nothing was changed. Repeat the command.",
+            ExitCode.REFUSED,
+        ) from error
+
+    local = (one for one in queues if one.get("type") == "classic" and one.get("node") == f"rabbit@{node.name}")
+    lasting = (one for one in local if one.get("durable") and not one.get("exclusive"))
+    return sorted(LostQueue(one["vhost"], one["name"]) for one in lasting)
+
+
+def restore_commands(queues: Sequence[LostQueue], at: str, env: str) -> list[str]:
+    """One for each virtual host. It names the queues, so that nothing returns that was deleted on purpose."""
+    commands = []
+    for vhost in sorted({queue.vhost for queue in queues}):
+        names = [word for queue in queues if queue.vhost == vhost for word in ("--queue", queue.name)]
+        options = ["--definitions-only", "--at", at, "--env", env, "--yes"]
+        commands.append(shlex.join(["rabbitmq-ec2", "restore", "--vhost", vhost, *names, *options]))
+    return commands
+
+
+def not_begun(deployment: Deployment, node: Node, request: str) -> str:
+    """What the request waits for, or nothing once it has begun. Raises OperationError if it never will."""
+    table = NodeTable(deployment)
+    record = Ownership.of(table, node.name)
+    if record.rebuild != request or record.is_rebuilding:
+        return ""
+
+    if not (table.get(f"health/{node.name}") or {}).get("starts_rebuilds"):
+        return ""  # earlier releases do not record the beginning
+
+    if not record.has_recent_rebuild_request(datetime.now(UTC)):
+        raise OperationError(
+            f"{node.name} has not begun the rebuild that was requested at {request}, and keeps its data",
+            "Check in `status` that the agents of all nodes report, and then repeat the command.",
+            ExitCode.NOT_READY,
+        )
+    return "waiting for the node's agent to begin the rebuild"
