@@ -32,4 +32,4 @@ class CrashLoop:
 
         if restarts - self._restarts_before < RESTARTS:
             return ""
-        return self._services.complaint(RABBITMQ) or "it logs no error"
+        return self._services.crash_reason(RABBITMQ) or "it logs no error"

@@ -24,6 +24,12 @@ STOP_LIMIT_SECONDS = 240.0
 _ABOUT_THE_LINE = re.compile(r"^\[\w+\] <[\d.]+> ?")
 """Level and process that RabbitMQ puts before each line. `[error]` alone is no complaint."""
 
+_EXCEPTION = re.compile(r"\s*exception (exit|error|throw): .*[^,]")
+"""One that fits on a line is the cause. Those of its supervisors wrap it in many."""
+
+FAILED_START_LINES = 1000
+"""A broker that cannot read its data logs about 500 lines for each start."""
+
 
 class Services:
     """Starts and stops units. Starting never blocks: waiting is done where progress can be seen."""
@@ -71,11 +77,16 @@ class Services:
         errors = [line for line in self._printed(unit) if "error" in line.lower()]
         return errors[-1][:COMPLAINT_LENGTH] if errors else ""
 
+    def crash_reason(self, unit: str) -> str:
+        """The exception behind the last of Erlang's crash reports, or else the `complaint`."""
+        causes = [line for line in self._printed(unit, FAILED_START_LINES) if _EXCEPTION.fullmatch(line)]
+        return (causes[-1][:COMPLAINT_LENGTH] if causes else self.complaint(unit)).strip()
+
     def last_words(self, unit: str) -> str:
         """The last lines that the unit's own programs printed, or nothing."""
         return "; ".join(self._printed(unit)[-2:])[-COMPLAINT_LENGTH:]
 
-    def _printed(self, unit: str) -> list[str]:
-        command = ["journalctl", f"_SYSTEMD_UNIT={unit}", "--boot", "--lines", str(COMPLAINT_LINES)]
+    def _printed(self, unit: str, lines: int = COMPLAINT_LINES) -> list[str]:
+        command = ["journalctl", f"_SYSTEMD_UNIT={unit}", "--boot", "--lines", str(lines)]
         printed = self._run([*command, "--output", "cat", "--no-pager"], limit=LIMIT_SECONDS).output
         return [_ABOUT_THE_LINE.sub("", line.strip()) for line in printed.splitlines()]

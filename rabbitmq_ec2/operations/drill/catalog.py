@@ -111,6 +111,13 @@ WRITE_ERRORS = {
 }
 """The processes on other nodes that can get the error of a node that cannot write, by EFS failure mode."""
 
+CORRUPT_LOG = (
+    Pattern(
+        r"ra_log_wal|ra_coordination_log_sup|ra_system_sup|application_master", "unknown_wal_file_format", loops=True
+    ),
+)
+"""Each start fails at the log's header, and the error passes up through the supervisors."""
+
 SLOW_REPLICA = (Pattern(r"ra_server_sup\}", "shutdown_error reason: killed"),)
 """Ra kills a replica that takes 5 s to stop, and that recovers from its log."""
 
@@ -300,6 +307,7 @@ DRILLS: Sequence[Drill] = (
         "a node's metadata log is corrupt",
         "`status` names the crash loop, and `node rebuild` recovers it; quorum queues lose no confirmed message",
         corrupt_data,
+        expected_crashes=CORRUPT_LOG,
     ),
     Drill("roll", "all three replaced, one after the other", SMOOTH, roll, in_aws=True, max_gap=2, max_balanced_gap=5),
     Drill(

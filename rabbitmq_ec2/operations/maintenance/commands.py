@@ -15,7 +15,7 @@ from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.logs import begin
-from rabbitmq_ec2.operations.maintenance.rebuild import MANUAL, lost_queues, not_begun, restore_commands
+from rabbitmq_ec2.operations.maintenance.rebuild import MANUAL, loss_lines, lost_queues, not_begun, restore_commands
 from rabbitmq_ec2.operations.maintenance.repair import (
     break_lock,
     look_at_lock,
@@ -141,7 +141,7 @@ def node_rebuild(node: NodeName, env: Env = "local", yes: Yes = False, as_json: 
     is_stuck = found.has_failed or found.crash_loop or failed_volume
     running = record.rebuild if record.is_rebuilding and not is_stuck else None
     if running:
-        say(f"the rebuild requested at {running} is running; afterward, restore its classic queues ({MANUAL})")
+        say(f"a rebuild is already running; afterward, restore its classic queues ({MANUAL})")
     elif against := rebuild_objections(deployment, found):
         raise OperationError(
             f"refusing to rebuild {found.name}: {'; '.join(against)}",
@@ -151,15 +151,11 @@ def node_rebuild(node: NodeName, env: Env = "local", yes: Yes = False, as_json: 
         )
 
     lost = [] if running else lost_queues(deployment, found)
-    for queue in lost:
-        say(f"the rebuild deletes the classic queue {queue.name} in {queue.vhost}, with its bindings and messages")
+    for line in [] if running else loss_lines(seen, found, lost):
+        say(line)
     if not yes:
-        effect = (
-            "waits for it"
-            if running
-            else f"restarts {found.name} ({found.instance_id}) empty and moves its old data aside"
-        )
-        say(f"dry run: --yes {effect}")
+        effect = f"restarts {found.name} ({found.instance_id}) empty and moves its old data aside"
+        say(f"dry run: --yes {'waits for it' if running else effect}")
         return
 
     order = running or order_rebuild(deployment, found)
@@ -170,7 +166,7 @@ def node_rebuild(node: NodeName, env: Env = "local", yes: Yes = False, as_json: 
 
     told = seen.health.get(found.name)
     has_old_agent = told is None or not told.starts_rebuilds
-    if has_old_agent and not found.has_failed and not failed_volume:
+    if has_old_agent and not (running or found.has_failed or failed_volume):
         say("a node of release 0.9 or earlier begins only after `sudo systemctl restart --no-block rabbitmq-node-boot`")
 
     new = found

@@ -12,6 +12,7 @@ from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.nodes import Node
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.status.survey import Survey
 
 MANUAL = "docs/operations.md#rebuild-a-node"
 
@@ -39,6 +40,16 @@ def lost_queues(deployment: Deployment, node: Node) -> list[LostQueue]:
     local = (one for one in queues if one.get("type") == "classic" and one.get("node") == f"rabbit@{node.name}")
     lasting = (one for one in local if one.get("durable") and not one.get("exclusive"))
     return sorted(LostQueue(one["vhost"], one["name"]) for one in lasting)
+
+
+def loss_lines(seen: Survey, node: Node, queues: Sequence[LostQueue]) -> list[str]:
+    """A line for each of `queues`, and for each stream that has no replica on another node."""
+    deleted = "the rebuild deletes the classic queue {0.name} in {0.vhost}, with its bindings and messages"
+    emptied = "the rebuild empties the stream {0.name} in {0.vhost}, which has no other replica"
+
+    streams = seen.broker.streams if seen.broker else ()
+    unreplicated = [stream for stream in streams if set(stream.members) == {f"rabbit@{node.name}"}]
+    return [*map(deleted.format, queues), *map(emptied.format, unreplicated)]
 
 
 def restore_commands(queues: Sequence[LostQueue], at: str, env: str) -> list[str]:

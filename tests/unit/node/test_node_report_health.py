@@ -122,3 +122,10 @@ def test_only_a_broker_that_keeps_restarting_is_in_a_crash_loop(world, restarts,
         world.clock.sleep(10)
 
     assert found == ("error: bad header" if is_loop else "")
+
+
+def test_a_crash_is_explained_by_its_cause_and_not_by_its_supervisors(world):
+    cause = 'exception exit: {unknown_wal_file_format,<<"garb">>,97}'
+    lines = (cause, "errorContext: start_error", "exception exit: {{{shutdown,", "errorContext: child_terminated")
+    world.systemd.printed[RABBITMQ] = "\n".join(f"[error] <0.1.0>     {line}" for line in lines)
+    assert world.host().services.crash_reason(RABBITMQ) == cause

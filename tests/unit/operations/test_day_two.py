@@ -246,9 +246,11 @@ def test_a_rebuild_names_the_classic_queues_that_it_deletes_and_how_to_restore_t
     own = {"vhost": "shop", "name": "it's $(mine)", "type": "classic", "node": MEMBERS[0], "durable": True}
     others = ({"node": MEMBERS[1]}, {"type": "quorum"}, {"exclusive": True})
     cluster.queues = [own, *(own | {"name": "spared"} | change for change in others)]
-    cluster.seen["broker"] = broker(mq_a=False)
+    streams = [replace(queue("single"), members=MEMBERS[:1]), queue("spared")]
+    cluster.seen["broker"] = replace(broker(mq_a=False), streams=streams)
 
     planned = run("node", "rebuild", "mq-a").stdout
+    assert "empties the stream single" in planned
     assert "it's $(mine) in shop" in planned
     assert "spared" not in planned
 
