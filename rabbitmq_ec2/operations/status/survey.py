@@ -1,6 +1,6 @@
 """All that can be known of a cluster at one moment, and what is wrong with it."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
@@ -66,6 +66,15 @@ class BrokerView:
     """Virtual host and name of the queues in `health.crashed_queues`. They are not in `without_member`."""
     hung: Sequence[tuple[str, str, Sequence[str]]] = ()
     """Virtual host, name and nodes of the queues in `health.hung_members`. Unavailable ones are also in `crashed`."""
+
+    def stopped_members(self) -> list[str]:
+        """`without_member`, each with the virtual hosts that have a queue of its name, unless that is only `/`."""
+        vhosts: defaultdict[str, list[str]] = defaultdict(list)
+        for queue in self.queues:
+            vhosts[queue.name].append(queue.vhost)
+
+        places = {name: " or ".join(vhosts[name]) for name in self.without_member}
+        return [name if place in ("", "/") else f"{name} in {place}" for name, place in places.items()]
 
     def short_streams(self) -> list[str]:
         """Streams that lack a replica, whether or not all nodes run."""
@@ -169,7 +178,7 @@ class Survey:
         if self.broker is None:
             return []
         nodes = [node.name for node in self.nodes]
-        short = self.broker.without_member
+        short = self.broker.stopped_members()
         working = [queue for queue in self.broker.queues if (queue.vhost, queue.name) not in self.broker.crashed]
         working = [one if one.vhost == "/" else replace(one, name=f"{one.name} in {one.vhost}") for one in working]
         said = (

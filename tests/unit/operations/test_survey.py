@@ -385,3 +385,8 @@ def test_a_queue_without_a_leader_is_named_with_its_virtual_host():
 def test_status_shows_what_a_current_drain_waits_for(instance, age, is_shown):
     report = Report(instance, "waiting", detail="a peer", updated_at=(NOW - timedelta(seconds=age)).isoformat())
     assert (f"Drain   mq-a ({instance}): a peer" in screen_of(survey(departures={"mq-a": report}))) == is_shown
+
+
+def test_a_queue_with_a_stopped_member_is_named_with_its_virtual_host():
+    view = replace(broker(replace(queue(), vhost="shop")), without_member=["orders"])
+    assert "a stopped member: orders in shop" in said(survey(broker=view))
