@@ -11,9 +11,6 @@ from rabbitmq_ec2.aliases import MOVED, RENAMED, current_name
 from tests.releases import PACKAGED, PROJECT
 from tests.unit.releases.source import DISSOLVED, ON_HOSTS_ONLY, modules, read
 
-WITHDRAWN = {"rabbitmq_ec2.operations.migrate.checks.fed_without_exchange"}
-"""Internal functions that a later release has already been published without."""
-
 
 def python(*arguments):
     return subprocess.check_output([sys.executable, *arguments], cwd=PROJECT, text=True)
@@ -48,7 +45,7 @@ def test_a_moved_module_keeps_its_functions_and_classes(checkouts):
         for name, one in read(file).members.items()
         if not (one.is_alias or one.is_attribute or name.startswith("_") or hasattr(import_module(module), name))
     ]
-    assert set(gone) == WITHDRAWN, "Add to RENAMED in rabbitmq_ec2/aliases.py:\n" + "\n".join(set(gone) - WITHDRAWN)
+    assert not gone, "Add to RENAMED in rabbitmq_ec2/aliases.py:\n" + "\n".join(gone)
 
 
 def test_every_alias_leads_to_something_and_hides_nothing():
