@@ -1,23 +1,27 @@
 """`python -m operations migrate plugins|federate|shovel on|off`: what carries the messages."""
 
 import time
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.operations.cli import P, console, progress_to, reported
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.clusters.plugins import disable, enable
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides, answered, open_sides
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger
+from rabbitmq_ec2.operations.migrate.clusters.view import look
 from rabbitmq_ec2.operations.migrate.definitions import parameters
 from rabbitmq_ec2.operations.migrate.federate.federation import Federation
 from rabbitmq_ec2.operations.migrate.file.model import Migration, load_migration
 from rabbitmq_ec2.operations.migrate.plan.numbering import keep_plan
 from rabbitmq_ec2.operations.migrate.procedure.drain import Emptying, State
 from rabbitmq_ec2.operations.migrate.shovel import tested_series
+from rabbitmq_ec2.operations.migrate.shovel.renewal import Renewal
 from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovels
 
 federate = typer.Typer(
@@ -31,6 +35,12 @@ shovel = typer.Typer(
 plugins = typer.Typer(name="plugins", no_args_is_help=True, help="The federation and shovel plugins on the target.")
 
 Sheet = Annotated[Path, typer.Option("--sheet", help="The migration sheet (YAML).")]
+Ignore = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--ignore", help="The connection name, user or IP address of a client that may stay on the source. Repeatable."
+    ),
+]
 SHEET = Path("migration.yaml")
 POLL_SECONDS = 2.0
 
@@ -67,6 +77,7 @@ def plugins_off(sheet: Sheet = SHEET) -> None:
         remedy = "`migrate shovel off` and `migrate federate off` come first."
         raise OperationError(f"the plugins are in use: {', '.join(left[:5])}", remedy, ExitCode.REFUSED)
     parameters.require_unused(sides.target)
+    Renewal(sides).stop()
     disable(sides.target)
     console.print("the plugins are disabled on every target node, except those in broker.plugins")
 
@@ -92,6 +103,7 @@ def federate_off(sheet: Sheet = SHEET) -> None:
 def shovel_on(
     sheet: Sheet = SHEET,
     once: Annotated[bool, typer.Option("--once", help="Check once and exit, for a scheduled job.")] = False,
+    ignore: Ignore = None,
 ) -> None:
     """Shovel source queues that have no consumer, until they are empty and the longest delay has passed.
 
@@ -102,16 +114,23 @@ def shovel_on(
     warn_of_untested_series(sides)
     keep_plan(migration, sides)
 
-    emptying = Emptying(migration, sides)
-    said = ""
+    emptying = Emptying(migration, sides, ignore or ())
+    said: deque[str] = deque(maxlen=2)  # a pass can report before and after its attempt to end
+
+    def say(state: State) -> None:
+        if (words := _described(state)) not in said:
+            console.print(words, soft_wrap=True)
+        said.append(words)
+
     while True:
         state = emptying.look_after()
-        if (words := _described(state)) != said:
-            console.print(words, soft_wrap=True)
-            said = words
-        if state.is_over and emptying.end().is_over:
-            console.print("the source stays empty: the shovels are removed")
-            return
+        say(state)
+        if state.is_over:
+            state = emptying.end()
+            if state.is_over:
+                console.print(_ended(state), soft_wrap=True)
+                return
+            say(state)
         if once:
             raise typer.Exit(ExitCode.NOT_READY)
         time.sleep(POLL_SECONDS)
@@ -120,16 +139,52 @@ def shovel_on(
 @command(shovel, "off")
 def shovel_off(
     sheet: Sheet = SHEET,
-    now: Annotated[bool, typer.Option("--now", help="Do not wait. Later messages stay on the source.")] = False,
+    now: Annotated[
+        bool, typer.Option("--now", help="Remove all without waiting. Later messages stay on the source.")
+    ] = False,
+    ignore: Ignore = None,
+    queue: Annotated[
+        str | None, typer.Option(help="Remove only this queue's failed shovel, so that it can be retried.")
+    ] = None,
 ) -> None:
     """Remove the shovels, once the source is empty and the longest delay has passed."""
-    emptying = Emptying(*open_sheet(sheet))
+    if queue is not None:
+        _remove_failed(*open_sheet(sheet), queue)
+        return
+
+    emptying = Emptying(*open_sheet(sheet), ignore or ())
     if now:
         emptying.remove()
     elif not (state := emptying.end()).is_over:
         remedy = "Wait, or leave it on the source with --now."
         raise OperationError(f"the shovels are still needed: {_described(state)}", remedy, ExitCode.REFUSED)
     console.print("no shovel is left")
+
+
+def _remove_failed(migration: Migration, sides: Sides, queue: str) -> None:
+    """A connected shovel stays, because stopping it can cost its messages a delivery."""
+    shovels = Shovels(sides)
+    views = look(sides.source), look(sides.target)
+    of_queue = [one for one in shovels.there() if one.queue == queue and one.vhost in migration.vhosts()]
+    failed = [one for one in of_queue if one.place not in one.ends(*views)[0].shoveled]
+    if not failed:
+        remedy = "`migrate status` lists the shovels, and says why messages wait."
+        raise OperationError(f"queue {queue} has no failed shovel", remedy, ExitCode.REFUSED)
+
+    for one in failed:
+        shovels.stop(one)
+        console.print(
+            f"removed shovel {one.name} in {one.vhost}. Repeat your command to start it again", soft_wrap=True
+        )
+
+
+def _ended(state: State) -> str:
+    if not state.idle_clients:
+        return "the source stays empty: the shovels are removed"
+    return (
+        "the source is empty: the shovels are removed. These clients are still connected there, and were not seen "
+        f"publishing: {named(state.idle_clients)}. If one publishes later, run `migrate shovel on` again"
+    )
 
 
 def _described(state: State) -> str:
@@ -144,5 +199,13 @@ def _described(state: State) -> str:
         summary += f"; returning to the source: {', '.join(state.returning[:10])}"
     if state.returning or (state.waiting and state.is_early):
         summary += ". Move the services with `migrate run`. Use --absent for one that polls or connects occasionally."
+
+    if state.publishers:
+        summary += (
+            f"\nwaiting for clients that publish on the source and are not in the sheet: {named(state.publishers)}. "
+            "Move or stop them. If one's messages are not needed, pass its name or user to --ignore."
+        )
+    if state.receiving:
+        summary += f"\nthe source still receives messages for {named(state.receiving)}. Move or stop their publishers."
 
     return "\n".join([summary, *(f"stopped shovel {shovel.name}" for shovel in state.stopped), *state.obstacles])

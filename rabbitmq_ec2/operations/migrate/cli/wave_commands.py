@@ -9,10 +9,11 @@ from typing import Annotated
 import typer
 from rich.prompt import Confirm
 
-from rabbitmq_ec2.operations.cli import Json, console, progress_to, show
+from rabbitmq_ec2.operations.cli import Json, console, errors, progress_to, show
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.cli.switch_commands import (
     SHEET,
+    Ignore,
     Sheet,
     open_sheet,
     warn_of_untested_series,
@@ -33,8 +34,11 @@ from rabbitmq_ec2.operations.migrate.procedure.drain import Emptying
 from rabbitmq_ec2.operations.migrate.procedure.leftovers import kept_streams, leftovers
 from rabbitmq_ec2.operations.migrate.procedure.run import Move, following_meanwhile, forward_intent, patiently
 from rabbitmq_ec2.operations.migrate.procedure.screen import Screen
+from rabbitmq_ec2.operations.migrate.procedure.stalls import stalled_consumers
 from rabbitmq_ec2.operations.migrate.procedure.status import status as status_of
+from rabbitmq_ec2.operations.migrate.shovel.expiry import Expirations
 from rabbitmq_ec2.operations.migrate.shovel.following import Follower
+from rabbitmq_ec2.operations.migrate.shovel.renewal import Renewal
 from rabbitmq_ec2.operations.migrate.shovel.shovels import PLUGIN
 from rabbitmq_ec2.operations.migrate.shovel.waiting_reasons import described
 
@@ -42,6 +46,11 @@ Absent = Annotated[
     list[str] | None,
     typer.Option("--absent", help="A migrated service that connects only intermittently. Repeatable."),
 ]
+
+_STOPPED = (
+    "No further service may move until `migrate run` is running again. "
+    "Its queues would get no shovel, and one with x-expires could be deleted with its messages."
+)
 
 
 def run(
@@ -62,24 +71,22 @@ def run(
     keep_plan(migration, sides)
     plan = current_plan(migration, sides)
     source, target = look(sides.source), look(sides.target)
+    expirations = Expirations(migration, sides.target)
+    expirations.record_earlier(source, target)
+    expirations.record(source, target)
+    renewal = Renewal(sides)
+    renewal.start(migration, source)
+
     remaining = [wave for wave in plan if missing(wave, "target", source, target, absent)]
     console.print(f"{len(plan) - len(remaining)} of {len(plan)} waves are on the target")
-    for warning in (*federation.warnings(), *_without_shovel(migration, sides)):
+    for warning in (*federation.warnings(), *_without_shovel(migration, sides), *renewal.warnings(migration, source)):
         console.print(f"warning: {warning}", soft_wrap=True)
 
-    for position, wave in enumerate(remaining, 1):
-        _announce(wave, f"move to {sides.target.amqp}")
-        with Screen(console) as screen:
-            dead = Move(sides, wave, "target", federation, migration=migration, absent=absent).watch(screen)
-        patiently(partial(Ledger(sides.target).note, WAVE.format(wave.number)))
-        console.print(f"wave {wave.number} has arrived")
-
-        if dead:
-            remedy = "Inspect them (`dead-letters show`). `migrate run` resumes, `migrate back` rolls the wave back."
-            raise OperationError(f"{dead} dead letters came to the target meanwhile", remedy, ExitCode.NOT_READY)
-        if position < len(remaining) and not yes:
-            with following_meanwhile(migration, sides, forward_intent(migration, absent)):
-                _gate(f"Continue with wave {remaining[position].number}?")
+    try:
+        _move(migration, sides, remaining, federation, absent, asks=not yes)
+    except BaseException:
+        errors.print(f"\n{_STOPPED}", soft_wrap=True)
+        raise
 
     patiently(partial(_follow_last_time, migration, sides, absent))
     then = ", then `migrate federate off`" if federation.left() else ""
@@ -139,15 +146,29 @@ def abort(sheet: Sheet = SHEET, absent: Absent = None) -> None:
         remedy = "Keep the target, because these may be the only copies. Fix each, and run `migrate abort` again."
         raise OperationError("the rollback is not complete", remedy, ExitCode.NOT_READY)
 
+    _note(Expirations(migration, sides.target).losses(look(sides.source), remedy="Tell its owners"))
+    Renewal(sides).stop()
     Ledger(sides.target).close()
     console.print("safe: the services are on the source, their queues on the target are empty, and no shovel is left")
 
 
-def verify(sheet: Sheet = SHEET, absent: Absent = None, as_json: Json = False) -> None:
+def verify(
+    sheet: Sheet = SHEET,
+    absent: Absent = None,
+    as_json: Json = False,
+    ignore: Ignore = None,
+    accept_expired: Annotated[
+        list[str] | None, typer.Option(help="A queue that expired on the source, whose loss you accept. Repeatable.")
+    ] = None,
+) -> None:
     """Check for leftover services, messages, links, shovels, dead letters and users. Exit code 1: there are some."""
     migration, sides = open_sheet(sheet)
     federation = Federation(migration, sides, progress_to(as_json))
-    left = leftovers(migration, sides, current_plan(migration, sides), federation, absent or ())
+    if accept_expired:
+        for name in sorted(Expirations(migration, sides.target).accept(accept_expired, look(sides.source))):
+            progress_to(as_json)(f"warning: --accept-expired {name} has no effect, because no such loss is recorded")
+
+    left = leftovers(migration, sides, current_plan(migration, sides), federation, absent or (), ignore or ())
     if not left:
         Ledger(sides.target).close()
 
@@ -159,6 +180,30 @@ def verify(sheet: Sheet = SHEET, absent: Absent = None, as_json: Json = False) -
     show({"left": left, "notes": notes}, as_json, lines)
     if left:
         raise typer.Exit(ExitCode.NOT_READY)
+
+
+def _move(
+    migration: Migration,
+    sides: Sides,
+    remaining: Sequence[Wave],
+    federation: Federation,
+    absent: list[str],
+    *,
+    asks: bool,
+) -> None:
+    for position, wave in enumerate(remaining, 1):
+        _announce(wave, f"move to {sides.target.amqp}")
+        with Screen(console) as screen:
+            dead = Move(sides, wave, "target", federation, migration=migration, absent=absent).watch(screen)
+        patiently(partial(Ledger(sides.target).note, WAVE.format(wave.number)))
+        console.print(f"wave {wave.number} has arrived")
+
+        if dead:
+            remedy = "Inspect them (`dead-letters show`). `migrate run` resumes, `migrate back` rolls the wave back."
+            raise OperationError(f"{dead} dead letters came to the target meanwhile", remedy, ExitCode.NOT_READY)
+        if position < len(remaining) and asks:
+            with following_meanwhile(migration, sides, forward_intent(migration, absent)):
+                _gate(f"Continue with wave {remaining[position].number}?")
 
 
 def _known(migration: Migration, absent: list[str] | None) -> list[str]:
@@ -188,6 +233,8 @@ def _follow_last_time(migration: Migration, sides: Sides, absent: list[str]) -> 
     source, target = look(sides.source), look(sides.target)
     outcome = Follower(migration, sides).follow(source, target, forward_intent(migration, absent))
     _note(described(outcome.obstacles))
+    _note(stalled_consumers(migration.queues(), sides.target, target))
+    _note(Expirations(migration, sides.target).losses(source))
     Emptying(migration, sides).start_waiting(source)
     Ledger(sides.target).note(ARRIVED)
 

@@ -153,7 +153,7 @@ def answered(command: Callable[P, R]) -> Callable[P, R]:
             remedy = "Check address, user and network of that cluster. Then run the same command again to resume."
             raise OperationError(str(error), remedy) from error
         except KeyboardInterrupt:
-            errors.print("\ninterrupted. Progress is kept, links and shovels keep running, and nothing is lost")
+            errors.print("\ninterrupted. Progress is kept, and existing links and shovels keep running")
             errors.print("  remedy: Run the same command to resume; `migrate status` shows the progress")
             raise typer.Exit(130) from None
 

@@ -33,6 +33,8 @@ class Connection:
     """RabbitMQ's own name for it, which is unique."""
     queues: frozenset[str] = field(default=frozenset(), compare=False)
     """The queues that it consumes. Only a View's connections have them."""
+    has_channels: bool = field(default=True, compare=False)
+    """Whether its protocol is AMQP 0-9-1."""
 
     def belongs_to(self, name: str, service: Service) -> bool:
         """Whether its name and user fit the service. They can fit several (plan/recognition.py)."""
@@ -51,7 +53,8 @@ class Connection:
         """As `/api/connections` has it."""
         properties = item.get("client_properties") or {}
         name = item.get("user_provided_name") or properties.get("connection_name") or item["name"]
-        return cls(item.get("vhost", ""), item["user"], str(name), item["name"])
+        has_channels = " 0-" in (item.get("protocol") or "AMQP 0-9-1")
+        return cls(item.get("vhost", ""), item["user"], str(name), item["name"], has_channels=has_channels)
 
     @property
     def is_ours(self) -> bool:

@@ -40,6 +40,11 @@ def ends_with_client(queue: Mapping[str, Any]) -> bool:
     return bool(queue.get("exclusive") or queue.get("auto_delete") or queue["name"].startswith(SERVER_NAMED))
 
 
+def is_celery_control(queue: str) -> bool:
+    """Whether it carries a Celery worker's remote control commands or events. No task depends on those."""
+    return queue.endswith(".pidbox") or queue.startswith("celeryev.")
+
+
 def find_ties(migration: Migration, source: Side, bindings: Sequence[Mapping[str, Any]]) -> list[Tie]:
     """The ties that the source shows now. Those of a client's own queue disappear when that client moves."""
     view = look(source)
@@ -53,7 +58,7 @@ def find_ties(migration: Migration, source: Side, bindings: Sequence[Mapping[str
 
     found = []
     for queue in sorted({*view.streams, *client_queues(source)}):
-        if queue[0] not in migration.vhosts():
+        if queue[0] not in migration.vhosts() or is_celery_control(queue[1]):
             continue
 
         readers = frozenset(consumers.get(queue, ())) | _connected_readers(migration, view, queue)

@@ -4,7 +4,7 @@ They stay as long as the longest delay in use, because neither federation nor a 
 delayed exchange. It comes into its queue when it is due, and is on the target a moment later.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
@@ -14,9 +14,13 @@ from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import ARRIVED, Ledger
 from rabbitmq_ec2.operations.migrate.clusters.view import Place, View, look
 from rabbitmq_ec2.operations.migrate.file.model import Migration
+from rabbitmq_ec2.operations.migrate.plan.recognition import candidates, owners
 from rabbitmq_ec2.operations.migrate.procedure.leftovers import SHOVELS, full_queues, last_delay_over, recount
+from rabbitmq_ec2.operations.migrate.procedure.unlisted_clients import unlisted_clients, without
 from rabbitmq_ec2.operations.migrate.shovel.directions import Intent, delay_queues, queues_of
+from rabbitmq_ec2.operations.migrate.shovel.expiry import Expirations
 from rabbitmq_ec2.operations.migrate.shovel.following import Follower
+from rabbitmq_ec2.operations.migrate.shovel.renewal import Renewal
 from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovel, Shovels
 from rabbitmq_ec2.operations.migrate.shovel.waiting_reasons import described
 
@@ -38,17 +42,25 @@ class State:
     """The services' queues that have a shovel back to the source."""
     is_early: bool = False
     """The consumers are not known to have moved, so queues without one get no shovel."""
+    publishers: Sequence[str] = ()
+    """The source's connections that belong to no service, and have published or may have."""
+    idle_clients: Sequence[str] = ()
+    """The other connections that belong to no service."""
+    receiving: Sequence[str] = ()
+    """The services' queues that got messages on the source during the last check."""
 
     @property
     def is_over(self) -> bool:
         """Whether nothing can come any more."""
-        return not (self.waiting or self.needed_by or self.returning) and datetime.now(UTC) >= self.until
+        is_used = self.needed_by or self.publishers or self.receiving
+        return not (self.waiting or is_used or self.returning) and datetime.now(UTC) >= self.until
 
 
 class Emptying:
-    """Of one source."""
+    """Of one source. It does not wait for connections whose name, user or IP address is in `ignored`."""
 
-    def __init__(self, migration: Migration, sides: Sides) -> None:
+    def __init__(self, migration: Migration, sides: Sides, ignored: Collection[str] = ()) -> None:
+        self._ignored = ignored
         self._migration, self._sides = migration, sides
         self._shovels, self._ledger = Shovels(sides), Ledger(sides.target)
         self._follower = Follower(migration, sides)
@@ -66,15 +78,20 @@ class Emptying:
         return replace(state, stopped=outcome.stopped, obstacles=described(obstacles), is_early=is_early)
 
     def start_waiting(self, source: View) -> None:
-        """Record when the wait for delayed messages began. It begins again while a service can publish more."""
-        if self._services_on(source):
+        """Record when the wait for delayed messages began. It begins again while a client can publish more."""
+        source = without(self._ignored, source)
+        publishers, _ = unlisted_clients(self._migration, self._sides.source, source)
+        if publishers or self._services_on(source):
             self._ledger.strike(SHOVELS)
         self._ledger.note(SHOVELS)
 
     def end(self) -> State:
         """Remove the shovels if nothing can come any more. Returns what is left: the queues are asked once more, when
         no shovel holds their messages."""
-        state = self._state(look(self._sides.source))
+        before = look(self._sides.source)
+        state = self._state(before)
+        if not state.running:
+            state = replace(state, needed_by=(), publishers=())  # no shovel is there to keep for them
         if not state.is_over:
             return state
 
@@ -88,9 +105,19 @@ class Emptying:
                 problem = f"queue {name} ({vhost}) reports no length, so the shovels stay"
                 raise OperationError(problem, "Repair it on the source, and run this again.", ExitCode.NOT_READY)
 
-        self.remove()
+        # A new connection's publishes are counted only now.
         source = look(self._sides.source)
-        return replace(self._state(source), waiting=full_queues(self._sides.source, source, self._places(source)))
+        latest = replace(self._state(source), receiving=self._receiving(before, source))
+        if state.running and not latest.is_over:
+            return latest
+
+        self.remove()
+        source = without(self._ignored, look(self._sides.source))
+        waiting = full_queues(self._sides.source, source, self._places(source))
+        if not (waiting or self._services_on(source)):
+            Expirations(self._migration, self._sides.target).record(source, look(self._sides.target))
+            Renewal(self._sides).stop()
+        return replace(self._state(source), waiting=waiting, needed_by=(), publishers=())
 
     def remove(self) -> None:
         """End all of them, whatever still waits. It stays where it is."""
@@ -100,8 +127,34 @@ class Emptying:
         until = last_delay_over(self._migration, self._ledger) or datetime.now(UTC)
         waiting = {place: source.messages[place] for place in self._places(source) if source.messages[place]}
         shovels = self._shovels.there()
-        needed_by = self._services_on(source) if shovels else []
-        return State(shovels, [], waiting, until, needed_by=needed_by, returning=self._returning(shovels))
+
+        source = without(self._ignored, source)
+        publishers, idle_clients = unlisted_clients(self._migration, self._sides.source, source)
+        return State(
+            shovels,
+            [],
+            waiting,
+            until,
+            needed_by=self._likely_services(source),
+            returning=self._returning(shovels),
+            publishers=publishers,
+            idle_clients=idle_clients,
+        )
+
+    def _likely_services(self, source: View) -> list[str]:
+        services = self._migration.services
+        return sorted(
+            {name for one in source.connections for name in owners(one, services) or candidates(one, services)}
+        )
+
+    def _receiving(self, before: View, after: View) -> list[str]:
+        """Shows a publisher that keeps no channel open. Acknowledgments alone could be those of the last backlog."""
+        vhosts = {place[0] for place, count in after.incoming.items() if count > before.incoming.get(place, 0)}
+        return [
+            place[1]
+            for place in sorted(self._migration.queues().keys() & before.queues.keys() & after.queues.keys())
+            if place[0] in vhosts and after.queues[place].acknowledged > before.queues[place].acknowledged
+        ]
 
     def _returning(self, shovels: Sequence[Shovel]) -> list[str]:
         listed = self._migration.queues()

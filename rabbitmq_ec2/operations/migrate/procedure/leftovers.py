@@ -19,7 +19,10 @@ from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.plan.progress import missing
 from rabbitmq_ec2.operations.migrate.plan.recognition import owners
 from rabbitmq_ec2.operations.migrate.plan.waves import Wave
+from rabbitmq_ec2.operations.migrate.procedure.unlisted_clients import without
+from rabbitmq_ec2.operations.migrate.shovel.expiry import Expirations
 from rabbitmq_ec2.operations.migrate.shovel.inlets import Inlets
+from rabbitmq_ec2.operations.migrate.shovel.renewal import Renewal
 from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovels
 
 SHOVELS = "shovels"
@@ -122,10 +125,16 @@ def last_delay_over(migration: Migration, ledger: Ledger) -> datetime | None:
 
 
 def leftovers(
-    migration: Migration, sides: Sides, plan: Collection[Wave], federation: Federation, absent: Collection[str] = ()
+    migration: Migration,
+    sides: Sides,
+    plan: Collection[Wave],
+    federation: Federation,
+    absent: Collection[str] = (),
+    ignored: Collection[str] = (),
 ) -> list[str]:
     """Describe everything that keeps the migration from being complete. Read-only."""
-    source, target = look(sides.source), look(sides.target)
+    source = without(ignored, look(sides.source))
+    target = look(sides.target)
     shovels, ledger = Shovels(sides), Ledger(sides.target)
     left = [
         f"{name} (wave {wave.number}): {why}"
@@ -140,6 +149,7 @@ def leftovers(
         for (vhost, queue), count in full_queues(sides.source, source, unchecked=unchecked).items()
     ]
     left += unchecked
+    left += Expirations(migration, sides.target).losses(source)
     left += [f"{count} dead letters wait on the target in {vhost}" for vhost, count in dead_letters(target).items()]
     until = last_delay_over(migration, ledger)
     delayed = any(item["type"] == "x-delayed-message" for item in sides.source.broker.get("exchanges", list))
@@ -153,6 +163,7 @@ def leftovers(
     left += [f"user {PREFIX}{name} on the source" for name in shovels.users()]
     left += [f"{name} on the target" for name in Inlets(sides).leftovers()]
     left += lifted_limits(sides)
+    left += Renewal(sides).leftovers()
     if sides.target.deployment and (lent := temporary(sides.target) & sides.target.plugins()):
         left.append(f"plugins of the migration on the target: {', '.join(sorted(lent))} (`migrate plugins off`)")
     return left

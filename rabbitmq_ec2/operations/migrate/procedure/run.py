@@ -21,6 +21,7 @@ from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.plan.progress import missing, waiting
 from rabbitmq_ec2.operations.migrate.plan.waves import Wave
 from rabbitmq_ec2.operations.migrate.procedure.leftovers import dead_letters
+from rabbitmq_ec2.operations.migrate.procedure.stalls import Stalls
 from rabbitmq_ec2.operations.migrate.shovel.directions import Intent, queues_of
 from rabbitmq_ec2.operations.migrate.shovel.early_publishers import EarlyPublishers
 from rabbitmq_ec2.operations.migrate.shovel.expiry import expired_queues
@@ -71,11 +72,13 @@ class Moment:
     """Why messages do not reach their consumers, in any wave."""
     unfinished: Sequence[str] = ()
     """The queues whose messages this wave still waits for."""
+    unacknowledged: Sequence[str] = ()
+    """The wave's queues whose consumers on the target have a backlog, and have finished none of it yet."""
 
     @property
     def is_good(self) -> bool:
         """Whether nothing is in the way of the next wave. The way back needs no link."""
-        falls_behind = self.towards == "target" and (self.links or self.grows)
+        falls_behind = self.towards == "target" and (self.links or self.grows or self.unacknowledged)
         return not (self.missing or self.trouble or self.unfinished or falls_behind)
 
 
@@ -152,6 +155,7 @@ class Move:
             self._intent = forward_intent(migration, absent, arriving=battery.queues())
         else:
             self._intent = back_intent(migration, absent, battery)
+        self._stalls = Stalls(migration.queues() if towards == "target" else ())
         self._back_since: float | None = None
         self._returned: set[Place] = set()
         self._acknowledged: dict[Place, int] = {}
@@ -163,16 +167,22 @@ class Move:
         """Until all of it has arrived. Returns the dead letters that came to the target meanwhile."""
         good_since: float | None = None
         at_first: int | None = None
+        settle_seconds = self._migration.settle_seconds
         while True:
             moment = self._moment() if awaits_messages else replace(self._moment(), unfinished=())
             show(moment)
             if not moment.trouble and at_first is None:
                 at_first = moment.dead_letters
+
+            # A backlog that has just moved is not in the target's statistics yet, so stalled consumers would pass.
+            if self._towards == "target" and any(moment.backlog.values()):
+                settle_seconds = max(settle_seconds, STATISTICS_SECONDS)
+
             if not moment.is_good:
                 good_since = None
             elif good_since is None:
                 good_since = time.monotonic()
-            elif time.monotonic() - good_since >= self._migration.settle_seconds:
+            elif time.monotonic() - good_since >= settle_seconds:
                 return max(0, moment.dead_letters - (at_first or 0))
             time.sleep(POLL_SECONDS)
 
@@ -183,6 +193,9 @@ class Move:
             outcome = self._follower.follow(source, target, self._intent)
             away = missing(self._wave, self._towards, source, target, self._absent)
             unfinished = self._stuck(outcome) if self._towards == "target" else self._unreturned(target, bool(away))
+
+            self._stalls.observe(target, time.monotonic())
+            awaited = set(self._wave.queues()).difference(queues_of(self._migration, self._absent))
 
             backlog = {"source": waiting(self._wave, source), "target": waiting(self._wave, target)}
             incoming = {"source": sum(source.incoming.values()), "target": sum(target.incoming.values())}
@@ -202,8 +215,10 @@ class Move:
                     *described(outcome.obstacles),
                     *expired_queues(self._migration, source, target),
                     *self._early.warnings(source, target),
+                    *self._stalls.warnings(time.monotonic()),
                 ],
                 unfinished=[queue for _, queue in unfinished],
+                unacknowledged=[queue for _, queue in sorted(awaited & self._stalls.unproven())],
             )
         except (Unreachable, OperationError) as error:  # the latter when a node comes back without its plugins
             words = " ".join(str(error).split())

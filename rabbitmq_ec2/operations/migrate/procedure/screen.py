@@ -39,6 +39,8 @@ class Screen:
         state = state or "; ".join(f"link down: {link}" for link in moment.links)
         if moment.unfinished and not state:
             state = f"waiting for the messages of {', '.join(moment.unfinished[:NAMED])}"
+        if moment.unacknowledged and not state:
+            state = f"waiting for an acknowledgment in {', '.join(moment.unacknowledged[:NAMED])}"
         state = state or ("the backlog on the target grows" if moment.grows else "all have arrived")
         if state != self._said:
             self._console.print(f"wave {moment.battery.number}: {state}", markup=False, soft_wrap=True)
@@ -64,6 +66,7 @@ def facts(moment: Moment) -> list[str]:
         *(f"Link down         {link}" for link in moment.links),
         f"Shovels           {len(moment.shovels)}",
         f"Dead letters      {moment.dead_letters} on the target",
+        *(f"Waiting           for an acknowledgment in {queue}" for queue in moment.unacknowledged),
         *(f"Waiting           {obstacle}" for obstacle in moment.obstacles),
     ]
 

@@ -10,10 +10,12 @@ from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.plan.progress import missing
 from rabbitmq_ec2.operations.migrate.plan.waves import Wave
 from rabbitmq_ec2.operations.migrate.procedure.leftovers import lifted_limits
+from rabbitmq_ec2.operations.migrate.procedure.stalls import stalled_consumers
 from rabbitmq_ec2.operations.migrate.shovel.directions import Intent
 from rabbitmq_ec2.operations.migrate.shovel.early_publishers import EarlyPublishers
-from rabbitmq_ec2.operations.migrate.shovel.expiry import expired_queues
+from rabbitmq_ec2.operations.migrate.shovel.expiry import Expirations, expired_queues
 from rabbitmq_ec2.operations.migrate.shovel.following import wanted_shovels
+from rabbitmq_ec2.operations.migrate.shovel.renewal import Renewal
 from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovels
 from rabbitmq_ec2.operations.migrate.shovel.waiting_reasons import Obstacle, Obstacles, described
 
@@ -76,6 +78,9 @@ def status(
         warnings=[
             *federation.warnings(),
             *expired_queues(migration, source, target),
+            *Expirations(migration, sides.target).losses(source),
+            *Renewal(sides).warnings(migration, source),
+            *stalled_consumers(migration.queues(), sides.target, target),
             *EarlyPublishers(migration, sides).warnings(source, target),
         ],
         shovels=[shovel.name for shovel in Shovels(sides).there()],

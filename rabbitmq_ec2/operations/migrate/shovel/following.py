@@ -12,6 +12,7 @@ from rabbitmq_ec2.operations.migrate.clusters.view import Place, View
 from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.shovel.directions import Intent, direction, unmoved_queues
 from rabbitmq_ec2.operations.migrate.shovel.early_publishers import EarlyPublishers
+from rabbitmq_ec2.operations.migrate.shovel.expiry import Expirations
 from rabbitmq_ec2.operations.migrate.shovel.shovels import Direction, Options, Shovel, Shovels
 from rabbitmq_ec2.operations.migrate.shovel.waiting_reasons import Obstacle, Obstacles
 
@@ -79,6 +80,8 @@ class Follower:
         # The limit of a shovel that has just stopped is restored in the next pass.
         for way, limit in limits.items():
             limit.restore(but={shovel.place for shovel in (*existing, *allowed) if shovel.direction == way})
+
+        Expirations(self._migration, self._sides.target).record(source, target)
 
         stuck = self._stuck(allowed, obstacles)
         holding = {shovel: obstacle for shovel, obstacle in refused.items() if obstacles.has_backlog(shovel)}

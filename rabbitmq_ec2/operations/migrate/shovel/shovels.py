@@ -19,6 +19,7 @@ from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Sides, remove
 from rabbitmq_ec2.operations.migrate.clusters.view import SHOVEL_PRIORITY, Place, View
 from rabbitmq_ec2.operations.migrate.federate.federation import demand_plugin
 from rabbitmq_ec2.operations.migrate.shovel.inlets import Inlets
+from rabbitmq_ec2.operations.migrate.shovel.renewal import RENEWAL
 
 PLUGIN = "rabbitmq_shovel"
 RECONNECT_SECONDS = 2
@@ -139,7 +140,7 @@ class Shovels:
 
     def users(self) -> list[str]:
         """Users on the source that shovels have, or had."""
-        return [name for name in self._source.users() if not name.startswith("federation ")]
+        return [name for name in self._source.users() if not name.startswith(("federation ", RENEWAL))]
 
     def dismiss_idle_users(self) -> None:
         """A call that was killed between a shovel's user and the shovel leaves the user."""

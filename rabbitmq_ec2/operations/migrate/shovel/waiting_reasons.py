@@ -1,5 +1,6 @@
 """Says why a queue's messages stay where they are, and what to do about it."""
 
+import shlex
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -94,7 +95,8 @@ class Obstacles:
             if "message size" in failure:
                 text += f" Raise max_message_size on the {destination}, or consume that message on the {origin}."
             if options and not options.reconnects:
-                text += " To retry, which costs one of its x-delivery-limit, first run `migrate shovel off --now`."
+                text += " To retry, which costs one of its x-delivery-limit, "
+                text += f"run `migrate shovel off --queue {shlex.quote(shovel.queue)}`, and repeat your command."
             return Obstacle(text)
 
         if shovel.place not in emptied.shoveled:

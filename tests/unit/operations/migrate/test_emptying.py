@@ -14,7 +14,7 @@ from rabbitmq_ec2.operations.migrate.procedure.abort import return_all
 from rabbitmq_ec2.operations.migrate.procedure.drain import Emptying
 from rabbitmq_ec2.operations.migrate.procedure.leftovers import full_queues
 from tests.unit.operations.migrate.fake_pair import FakePair
-from tests.unit.operations.migrate.fake_side import FakeApi, consumer, queue
+from tests.unit.operations.migrate.fake_side import FakeApi, connect, consumer, queue
 
 EXPIRING = {"x-message-ttl": 1000, "x-dead-letter-exchange": "orders"}
 
@@ -203,3 +203,53 @@ def test_an_abort_keeps_its_shovel_for_a_backlog_that_the_statistics_do_not_show
     monkeypatch.setattr(time, "sleep", pass_time)
     assert abort(pair) == []
     assert shovels[:2] == [["back q"], ["back q"]]
+
+
+@pytest.mark.parametrize("client", [{"published": 5}, {"protocol": "MQTT 5-0"}, {"protocol": "AMQP 1-0"}])
+@pytest.mark.parametrize("ignored", ["cron", "ops", "10.0.0.1"])
+def test_shovels_stay_for_an_unlisted_publisher_unless_it_is_ignored(client, ignored):
+    pair = FakePair()
+    pair.target.serves("q")
+    connect(pair.source, user="ops", name="cron-12", **client)
+    emptying = Emptying(pair.migration, pair.sides, ["another"])
+
+    assert emptying.look_after().publishers == ["cron-12 (user ops)"]
+    assert not emptying.end().is_over
+    assert pair.shovels() == ["forward q"]
+
+    assert Emptying(pair.migration, pair.sides, [ignored]).end().is_over
+    assert pair.shovels() == []
+
+
+def test_an_idle_client_and_another_virtual_host_do_not_delay_the_end():
+    pair = FakePair()
+    pair.target.serves("q")
+    connect(pair.source, user="ops", name="monitor", protocol="AMQP 0-9-1")
+    connect(pair.source, user="ops", published=5, vhost="other")
+    emptying = Emptying(pair.migration, pair.sides)
+    emptying.look_after()
+
+    assert emptying.end().idle_clients == ["monitor (user ops)"]
+    assert pair.shovels() == []
+
+
+def test_a_drain_without_shovels_does_not_end_while_a_service_is_on_the_source():
+    pair = FakePair()
+    connect(pair.source, "q")
+
+    assert not Emptying(pair.migration, pair.sides).look_after().is_over
+
+
+def test_shovels_stay_for_a_publisher_that_connects_for_each_message(monkeypatch):
+    pair = FakePair()
+    pair.target.serves("q")
+    emptying = Emptying(pair.migration, pair.sides)
+    emptying.look_after()
+
+    def publish(_):
+        pair.source.holds(queue("q", message_stats={"ack": 1}))
+        pair.source.lists["exchanges"] = [{"vhost": "/", "name": "", "message_stats": {"publish_in": 1}}]
+
+    monkeypatch.setattr(time, "sleep", publish)
+    assert emptying.end().receiving == ["q"]
+    assert pair.shovels() == ["forward q"]
