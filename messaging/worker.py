@@ -6,6 +6,7 @@ it loses the message when the target is gone. The price: a crash between publish
 copy, with the same id. The queue's own dead-letter policy is still needed, for the broker's delivery limit.
 """
 
+import inspect
 import logging
 import time
 from collections.abc import Callable
@@ -230,7 +231,7 @@ class Worker:
             log.exception("%s: message %s, attempt %d", self._consumer, delivery.message.id, failed + 1)
             has_attempts = failed + 1 < self._policy.attempts
             retries = self._retries if has_attempts else None
-            if retries and retries.accept(delivery.message, delivery.queue, delivery.forward):
+            if retries and _delay(retries, delivery):
                 return Decision(Settlement.ACKNOWLEDGE)
             if has_attempts and not is_blamed:
                 return Decision(Settlement.TRY_AGAIN, self._policy.backoff.delay(failed))
@@ -250,6 +251,15 @@ class Worker:
         self.metrics.count(DEAD_LETTERED)
         log.error("%s: message %s was dead-lettered: %s", self._consumer, delivery.message.id, reason)
         return Decision(Settlement.ACKNOWLEDGE)
+
+
+def _delay(retries: DelayedRetries, delivery: Delivery) -> bool:
+    """A subclass may override `accept` without the parameter `forward`, which release 0.9 added."""
+    try:
+        inspect.signature(retries.accept).bind(delivery.message, delivery.queue, delivery.forward)
+    except TypeError:
+        return retries.accept(delivery.message, delivery.queue)
+    return retries.accept(delivery.message, delivery.queue, delivery.forward)
 
 
 def _sleep(seconds: float) -> bool:

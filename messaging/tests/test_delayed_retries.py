@@ -31,7 +31,7 @@ class Handler:
         deposit(message, transaction)
 
 
-def worker(bench: Bench, handler: Handler, attempts: int = 5) -> Worker:
+def worker(bench: Bench, handler: Handler, attempts: int = 5, kind: type[DelayedRetries] = DelayedRetries) -> Worker:
     """Its queue is bound to the exchange already."""
     bench.broker.bindings["retries", "orders"] = ["orders"]
     return Worker(
@@ -39,7 +39,7 @@ def worker(bench: Bench, handler: Handler, attempts: int = 5) -> Worker:
         consumer="billing",
         dead_letters=DeadLetters(bench.broker, "", "orders.dead"),
         policy=WorkerPolicy(attempts=attempts),
-        retries=DelayedRetries(bench.broker, "retries", delays_seconds=(10, 60, 600)),
+        retries=kind(bench.broker, "retries", delays_seconds=(10, 60, 600)),
     )
 
 
@@ -67,6 +67,23 @@ def test_it_waits_longer_each_time_and_then_is_a_dead_letter(bench: Bench) -> No
     assert letter.headers["x-failed-attempts"] == 5
     assert (letter.headers["x-failed-exchange"], letter.headers["x-failed-routing-key"]) == ("shop", "placed")
     assert not [name for name in letter.headers if name.startswith("x-retry") or name == "x-delay"]
+
+
+class WithoutForward(DelayedRetries):
+    def accept(self, message: Message, queue: str) -> bool:  # type: ignore[override]
+        return super().accept(message, queue)
+
+
+class WithForward(DelayedRetries):
+    def accept(self, message: Message, queue: str, send: Any) -> bool:  # type: ignore[override]
+        return super().accept(message, queue, send)
+
+
+@pytest.mark.parametrize("kind", [WithoutForward, WithForward])
+def test_a_subclass_can_have_either_released_signature(bench: Bench, kind: type[DelayedRetries]) -> None:
+    bench.broker.queues["orders"].append(a_message("m1"))
+    list(deliveries(bench, worker(bench, Handler(failures=1), kind=kind)))
+    assert (len(delays(bench)), bench.balance()) == (1, 1)
 
 
 def test_a_handler_sees_the_message_as_it_was(bench: Bench) -> None:
