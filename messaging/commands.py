@@ -201,7 +201,9 @@ def _act(given: Any, act: Act, done: str, **options: Any) -> int:
     if not given.yes:
         how = f"--yes --limit {count} --expect {outcome.selection} deletes them permanently"
         _say_dry_run(how if act is Act.DELETE and count else "")
-    return ATTENTION if outcome.left and given.yes else DONE
+
+    is_short = outcome.left and count != given.limit
+    return ATTENTION if is_short and given.yes else DONE
 
 
 def _say_dry_run(how: str = "") -> None:

@@ -29,6 +29,8 @@ class Delivered:
     was_seen: bool
     properties: Any
     body: bytes
+    route: tuple[str, str] = ("", "")
+    """The exchange and routing key with which it reached this queue."""
 
 
 class QueuePages:
@@ -90,7 +92,8 @@ class QueuePages:
         page: list[Delivered] = []
 
         def note(_channel: Any, method: Any, properties: Any, body: bytes) -> None:
-            page.append(Delivered(method.delivery_tag, method.redelivered, properties, body))
+            route = method.exchange, method.routing_key
+            page.append(Delivered(method.delivery_tag, method.redelivered, properties, body, route))
 
         with answered(self._connection):
             self.channel.basic_qos(prefetch_count=count)

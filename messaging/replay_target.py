@@ -30,7 +30,10 @@ class Obstacle(Enum):
     UNAVAILABLE = "queue {} does not answer"
     ALARM = "the broker has a memory or disk alarm"
     ELSEWHERE = "another consumer of the dead-letter queue has it"
-    EXPIRING = "it could expire in queue {}: start a consumer, or accept that with --force"
+    EXPIRING = (
+        "it could expire in queue {}: start that queue's usual consumer, or add --force if it is a retry loop's wait "
+        "queue or you accept the loss"
+    )
     BUSY = "the consumers of queue {} are busy, so it could expire: repeat later, or accept that with --force"
     BACKLOG = "queue {} is busy: repeat later, or add --force if no policy gives it a TTL or a drop-head limit"
     UNMEASURED = "queue {} has a limit in bytes, and AMQP does not tell how much is free: repeat when it is empty"
@@ -53,6 +56,8 @@ class Limits:
     overflow: str = ""
     is_complete: bool = False
     """Whether policies were taken into account."""
+    dead_letter_exchange: str | None = None
+    dead_letter_key: str | None = None
 
     @classmethod
     def of(cls, arguments: Mapping[str, Any], policy: Mapping[str, Any] | None = None) -> "Limits":
@@ -71,6 +76,8 @@ class Limits:
             expires=bool(values("expires")),
             overflow="drop-head" if "drop-head" in values("overflow") else str(next(iter(values("overflow")), "")),
             is_complete=policy is not None,
+            dead_letter_exchange=next(map(str, values("dead-letter-exchange")), None),
+            dead_letter_key=next(map(str, values("dead-letter-routing-key")), None),
         )
 
 
@@ -86,6 +93,8 @@ class Target:
         """Whether a message is sent only into the empty queue, and counts once a consumer has it."""
         self.is_watched = False
         """Whether the queue must grow with each message, because it may have a limit that cannot be seen."""
+        self.unconsumed: Limits | None = None
+        """The limits of a queue that has no consumer, and so may be a retry loop's wait queue."""
 
         self._probe = probe
         self._queue = queue
@@ -139,6 +148,7 @@ class Target:
             self.obstacle = Obstacle.EXPIRING
 
         self._limits = limits
+        self.unconsumed = None if consumers else limits
         self.is_paced = bool(consumers) and (has_ttl or not limits.is_complete)
         self.is_watched = not consumers and not limits.is_complete
 

@@ -24,6 +24,7 @@ from messaging.properties import encoding_problem
 from messaging.queue_pages import WINDOW, Delivered, QueuePages
 from messaging.queue_probe import QueueProbe, answered, disconnect
 from messaging.replay_target import PACED, UNSEEN_POLICY, Limits, Obstacle, Target
+from messaging.retry_loop import BYPASSED, past_wait_queue
 from messaging.terminal import printable
 
 log = logging.getLogger("messaging.sweep")
@@ -72,6 +73,7 @@ class Outcome:
 class Sweep:
     """One sweep. `limit`: how many wanted messages at most. `look_at`: how many messages of any kind at most.
 
+    A replay does not count toward `limit` a letter that has no queue or cannot be encoded, or it would never get past.
     `expect`: delete only if `Outcome.selection` is this. `limits_of` and `force`: see `Target`.
     `may_be_live`: the queue may be an application's, so unless it begins with a dead letter, one page is read.
     """
@@ -145,7 +147,7 @@ class Sweep:
 
         for queue, (tag, letter) in self._first_sent.items():
             if self._targets[queue].obstacle is Obstacle.DROPPING:
-                self._outcome.counts -= Counter([(queue, letter.reason)])
+                self._outcome.counts -= Counter([(letter.queue, letter.reason)])
                 self._outcome.left[Obstacle.DROPPING.value.format(queue)] += 1
             else:
                 pages.remove(tag)
@@ -179,7 +181,8 @@ class Sweep:
         if not self._wanted(letter):
             return
 
-        self._selected += 1
+        if self._act is not Act.REPLAY:
+            self._selected += 1
         self._selects_unseen |= not message.was_seen
         if self._act is Act.DELETE:
             self._doomed[message.tag] = hashlib.sha256(ascii(letter).encode() + message.body).digest()
@@ -216,34 +219,54 @@ class Sweep:
 
     def _replay(self, message: Delivered, letter: DeadLetter, pages: QueuePages) -> str:
         """Returns why the letter stays, if it does."""
-        if not 0 < len(letter.queue.encode()) <= SHORT_STRING:
+        addressed = self._addressed(message, letter)
+        queue = addressed.queue
+        if not _is_name(queue):
             return Obstacle.NO_ORIGIN.value
-        properties = with_route(revived(message.properties), letter)
+        properties = with_route(revived(message.properties), addressed)
         if problem := encoding_problem(properties, self._connection._impl.params.frame_max):
             return problem
 
-        target = self._target(letter.queue)
+        target = self._target(queue)
+        if not target.obstacle and (target.is_watched or (target.is_paced and not self._applies)):
+            self._note((PACED if target.is_paced else UNSEEN_POLICY).format(queue))
+        if target.obstacle is not Obstacle.MISSING:
+            self._selected += 1
+
         target.admit(len(message.body) + sum(map(len, properties.encode())))
         if self._applies and not target.obstacle:
             target.send(
-                lambda: self._publish(pages.channel, letter.queue, message.body, properties),
-                lambda: self._probe.take_back(letter.queue, message.body, properties),
+                lambda: self._publish(pages.channel, queue, message.body, properties),
+                lambda: self._probe.take_back(queue, message.body, properties),
             )
         if target.obstacle:
-            return target.obstacle.value.format(letter.queue)
+            return target.obstacle.value.format(queue)
 
-        if self._applies and target.is_watched and letter.queue not in self._first_sent:
-            self._first_sent[letter.queue] = (message.tag, letter)
+        if self._applies and target.is_watched and queue not in self._first_sent:
+            self._first_sent[queue] = (message.tag, letter)
         elif self._applies:
             pages.remove(message.tag)
         return ""
 
+    def _addressed(self, message: Delivered, letter: DeadLetter) -> DeadLetter:
+        """The letter with the queue and the route that it is replayed to."""
+        has_expired = letter.reason == "expired" and _is_name(letter.queue)
+        wait = self._target(letter.queue).unconsumed if has_expired else None
+        addressed = past_wait_queue(letter, message, wait) if wait else letter
+        if addressed.queue in (letter.queue, self._queue):
+            return letter
+
+        self._note(BYPASSED.format(letter.queue, addressed.queue))
+        return addressed
+
     def _target(self, queue: str) -> Target:
         if queue not in self._targets:
-            target = self._targets[queue] = Target(self._probe, queue, self._limits_of(queue), force=self._force)
-            if not target.obstacle and (target.is_watched or (target.is_paced and not self._applies)):
-                self._outcome.notes.append((PACED if target.is_paced else UNSEEN_POLICY).format(queue))
+            self._targets[queue] = Target(self._probe, queue, self._limits_of(queue), force=self._force)
         return self._targets[queue]
+
+    def _note(self, note: str) -> None:
+        if note not in self._outcome.notes:
+            self._outcome.notes.append(note)
 
     def _publish(self, channel: Any, queue: str, body: bytes, properties: Any) -> Obstacle | None:
         """On the consuming channel, where each delivery allows a publish even if the team is over its budget."""
@@ -255,3 +278,7 @@ class Sweep:
         except NackError:
             return Obstacle.FULL
         return None
+
+
+def _is_name(queue: str) -> bool:
+    return 0 < len(queue.encode()) <= SHORT_STRING

@@ -239,3 +239,12 @@ def test_a_table_is_as_wide_as_the_terminal_and_leaves_ids_whole(monkeypatch: py
     heading, line = table(("ID", "REASON"), [("i" * 36, "too long to be shown here")]).splitlines()
     assert line == "i" * 36 + "  too long to be shown …"
     assert heading.startswith("ID")
+
+
+def test_a_limited_replay_gets_past_a_letter_without_an_origin(run: CommandLine) -> None:
+    run.broker.queues["orders.dead"].append(a_message("stray"))
+    run.add_dead_letters("m1", "m2")
+
+    assert run("replay", "orders.dead", "--limit", "1").startswith("1 would be replayed")
+    assert "1 not replayed: it names no queue" in run("replay", "orders.dead", "--limit", "1", "--yes")
+    assert (run.ids("orders"), run.ids("orders.dead")) == (["m1"], ["stray", "m2"])

@@ -23,6 +23,7 @@ of_server() ->
                 {compatibility, "leases", ?OLDEST, fun leases/1},
                 {compatibility, "length limits", ?OLDEST, fun limits/1},
                 {backup, "settling", ?HOLDING, fun settling/1},
+                {backup, "delivered messages", ?HOLDING, fun delivered/1},
                 {backup, "live entries", ?HOLDING, fun live_entries/1}],
     failing([{delayed_exchange, "messages", fun messages/0}, {delayed_exchange, "routing table", fun routing_table/0},
              {backup, "messages in a backup", fun archived_messages/0}]
@@ -86,6 +87,11 @@ limits(Empty) ->
                      || Queue <- [Empty, with_message(with_message(with_message(Empty)))]].
 
 settling(Empty) -> 0 = ask(query_messages_total, command({settle, {?TAG, self()}, [0]}, with_message(with_consumer(Empty)))).
+
+delivered(Empty) ->
+    {Version, _, State} = Queue = with_message(with_message(with_consumer(Empty))),
+    1 = ask(query_messages_ready, Queue),
+    [{0, {2, _}}] = answer(get_checked_out, [{?TAG, self()}, 0, 1], Version, State).
 
 live_entries(Empty) ->
     {ra_seq, [1]} = ask(live_indexes, with_message(Empty)),

@@ -3,7 +3,7 @@
 %% A queue keeps the state layout of its oldest member's series, and Ra does not catch an error in a consistent query:
 %% the leader would crash. So the consistent query here ignores the state, and a local query, which Ra catches, follows it.
 -module(quorum_compat_queue).
--export([is_of_probe/1, lookup/1, leader/1, query/2, ask/4, confirm_leader/2, applied/2, command/2, insist/2]).
+-export([is_of_probe/1, lookup/1, leader/1, query/2, query/3, ask/4, confirm_leader/2, applied/2, command/2, insist/2]).
 %% For Ra, and for the boot check
 -export([answer/4, make/1]).
 
@@ -28,10 +28,13 @@ lookup(QName) ->
     end.
 
 %% {ok, Result} of a state machine function, after everything confirmed so far; `unavailable`; or `unreadable`.
-query(Q, Function) ->
+query(Q, Function) -> query(Q, Function, []).
+
+-spec query(amqqueue:amqqueue(), atom(), list()) -> {ok, term()} | unavailable | unreadable.
+query(Q, Function, Args) ->
     maybe
         {ok, Leader} ?= confirm_leader(leader(Q), ?REQUEST),
-        {ok, _, Result} ?= ask(Leader, Function, [], ?REQUEST),
+        {ok, _, Result} ?= ask(Leader, Function, Args, ?REQUEST),
         {ok, Result}
     end.
 
@@ -51,15 +54,21 @@ ask(Server, Function, Args, Timeout) ->
     Local = fun(Query) -> call(fun() -> ra:local_query(Server, Query, Timeout) end) end,
     case Local({?MODULE, answer, [Function, Args], [with_context]}) of
         {ok, {{Index, _}, {ok, Result}}, _} -> {ok, Index, Result};
+        %% A node of release 0.9 knows no shape for these two.
+        {ok, {_, {unreadable, _}}, _} when Function =:= query_messages_ready; Function =:= get_checked_out ->
+            ask_older_node(Local, Server, Function, Args);
         {ok, {_, {unreadable, Why}}, _} -> unreadable(Server, Function, Why);
-        {error, _} -> % Its node may run RabbitMQ 4.2, or an earlier release of this plugin.
-            case Local({rabbit_fifo, Function, Args}) of
-                {ok, {{Index, _}, Result}, _} ->
-                    case is_valid(Function, Result) of
-                        true -> {ok, Index, Result};
-                        false -> unreadable(Server, Function, "an older node")
-                    end;
-                _ -> unavailable
+        %% Its node may run RabbitMQ 4.2, or an earlier release of this plugin.
+        {error, _} -> ask_older_node(Local, Server, Function, Args);
+        _ -> unavailable
+    end.
+
+ask_older_node(Local, Server, Function, Args) ->
+    case Local({rabbit_fifo, Function, Args}) of
+        {ok, {{Index, _}, Result}, _} ->
+            case is_valid(Function, Result) of
+                true -> {ok, Index, Result};
+                false -> unreadable(Server, Function, "an older node")
             end;
         _ -> unavailable
     end.
@@ -75,6 +84,9 @@ answer(Function, Args, #{machine_version := Version}, State) ->
 
 %% The shapes that callers rely on.
 is_valid(query_messages_total, Count) -> is_integer(Count);
+is_valid(query_messages_ready, Count) -> is_integer(Count);
+is_valid(get_checked_out, Held) when is_list(Held) ->
+    lists:all(fun({_Id, {Index, _Header}}) -> is_integer(Index); (_) -> false end, Held);
 is_valid(query_consumers, #{} = Consumers) ->
     lists:all(fun({Pid, _Tag, _Ack, _Prefetch, _Active, _Status, Args, _User}) -> is_pid(Pid) andalso is_list(Args);
                  (_) -> false

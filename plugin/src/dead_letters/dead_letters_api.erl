@@ -1,9 +1,11 @@
-%% POST /api/dead-letters looks at, replays or deletes a quorum queue's dead letters. It is for administrators only.
+%% POST /api/dead-letters looks at, replays or deletes a quorum queue's dead letters. It is for administrators, who need
+%% the permissions that the same work takes over AMQP.
 %%
 %% The request is a JSON object with the fields of request() in dead_letters_sweep. The response has a space for each
 %% second of work, which keeps a load balancer waiting, and then the outcome. The work stops if the client disconnects.
 -module(dead_letters_api).
 -behaviour(rabbit_mgmt_extension).
+-include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("rabbitmq_management_agent/include/rabbit_mgmt_records.hrl").
 -export([dispatcher/0, web_ui/0, init/2, allowed_methods/2, is_authorized/2, content_types_accepted/2, write/2]).
 
@@ -33,7 +35,11 @@ content_types_accepted(Req, Context) -> {[{{<<"application">>, <<"json">>, '*'},
 write(Req0, Context) ->
     {_, Body, Req} = cowboy_req:read_body(Req0),
     try parse(Body) of
-        Request -> {stop, serve(Request, Req), Context}
+        Request ->
+            case check_access(Request, Req, Context) of
+                ok -> {stop, serve(Request, Req), Context};
+                {refused, Why} -> rabbit_web_dispatch_access_control:not_authorised(Why, Req, Context)
+            end
     catch error:_ ->
         rabbit_mgmt_util:bad_request(<<"expected vhost, queue, act, apply, force, origin, reason, limit and expect">>, Req, Context)
     end.
@@ -49,6 +55,18 @@ parse(Body) ->
     #{queue => rabbit_misc:r(VHost, queue, Name),
       act => map_get(Act, #{<<"look">> => look, <<"replay">> => replay, <<"delete">> => delete}),
       apply => Apply, force => Force, origin => From, reason => Reason, limit => Limit, expect => Expect}.
+
+check_access(#{queue := #resource{virtual_host = VHost} = QName, act := Act}, Req, #context{user = User}) ->
+    {Address, _} = cowboy_req:peer(Req),
+    try
+        ok = rabbit_access_control:check_vhost_access(User, VHost, {ip, Address}, #{}),
+        ok = rabbit_access_control:check_resource_access(User, QName, read, #{}),
+        case Act of
+            replay -> rabbit_access_control:check_resource_access(User, rabbit_misc:r(VHost, exchange, <<>>), write, #{});
+            _ -> ok
+        end
+    catch exit:#amqp_error{explanation = Why} -> {refused, unicode:characters_to_binary(Why)}
+    end.
 
 serve(Request, Req0) ->
     cowboy_req:cast({set_options, #{idle_timeout => infinity}}, Req0),

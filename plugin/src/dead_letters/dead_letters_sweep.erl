@@ -3,6 +3,7 @@
 %% It reads the queue's log as a backup does. So looking delivers nothing, and the order is that of arrival, whatever the
 %% priorities and whatever was requeued. A replayed letter is removed only after its own queue has confirmed it.
 -module(dead_letters_sweep).
+-include_lib("rabbit_common/include/resource.hrl").
 -export([run/2]).
 
 %% WINDOW, messaging/queue_pages.py
@@ -15,6 +16,9 @@
 -type request() :: #{queue := rabbit_amqqueue:name(), act := look | replay | delete, apply := boolean(), force := boolean(),
                      origin := binary(), reason := binary(), limit := pos_integer() | null, expect := binary()}.
 
+%% Letters are counted by their queue and reason, and by the queue that a replay sends them to.
+-type group() :: {Origin :: {binary(), binary()}, Target :: binary()}.
+
 -record(sweep, {request :: request(),
                 client :: pid(),
                 hold :: dead_letters_hold:hold() | undefined,
@@ -23,7 +27,8 @@
                 %% The fingerprints of the letters to delete, by origin. One binary each keeps a million of them small.
                 doomed = #{} :: #{{binary(), binary()} => binary()},
                 targets = #{} :: #{binary() => dead_letters_target:target()},
-                fates = #{} :: #{{{binary(), binary()}, atom()} => pos_integer()}}).
+                forwardings = #{} :: #{binary() => dead_letters_retry:forwarding()},
+                fates = #{} :: #{{group(), atom()} => non_neg_integer()}}).
 
 %% Needs a process of its own. It stops once Client has ended.
 -spec run(request(), Client :: pid()) -> map().
@@ -50,17 +55,21 @@ alone(#{queue := QName}, Sweep) ->
 
 sweep(Q, #sweep{request = #{apply := Apply}} = Start) ->
     {{_, Ranges}, _} = read(Q, live, Start),
-    Hold = case Apply of true -> dead_letters_hold:open(Q); false -> undefined end,
+    Hold = case Apply of true -> dead_letters_hold:open(Q, fun() -> require_client(Start) end); false -> undefined end,
 
     try
         {_, #sweep{doomed = Doomed} = Read} = read(Q, {copy, Ranges}, Start#sweep{hold = Hold}),
         Selection = selection(Read),
-        #sweep{fates = Fates, previews = Previews, targets = Targets} = maps:fold(fun delete/3, Read, Doomed),
+        #sweep{previews = Previews, targets = Targets} = Swept = maps:fold(fun delete/3, Read, Doomed),
+
+        Remaining = case Apply of true -> dead_letters_hold:remaining(Swept#sweep.hold); false -> [] end,
+        #sweep{fates = Fates} = count([{Group, done} || Group <- Remaining], -1, Swept),
 
         #{waiting => lists:sum([To - From + 1 || {From, To} <- Ranges]), selection => Selection,
-          previews => lists:reverse(Previews),
+          previews => lists:reverse(Previews), taken_back => length(Remaining),
           paced => [Name || Name := Target <- Targets, dead_letters_target:is_paced(Target)],
-          fates => [#{queue => Queue, reason => Reason, fate => Fate, count => Count} || {{Queue, Reason}, Fate} := Count <- Fates]}
+          fates => [#{queue => Queue, reason => Reason, target => To, fate => Fate, count => Count}
+                    || {{{Queue, Reason}, To}, Fate} := Count <- Fates, Count > 0]}
     after
         case Apply of true -> dead_letters_hold:close(Hold); false -> ok end
     end.
@@ -91,24 +100,33 @@ require_client(#sweep{client = Client}) ->
         false -> throw(abandoned)
     end.
 
-select(Messages, #sweep{request = #{act := Act, origin := From, reason := For, limit := Limit}, selected = Before} = Sweep0) ->
+select(Messages, #sweep{request = #{act := Act, origin := From, reason := For}, selected = Before} = Sweep0) ->
     Matching = [{Origin, Msg} || Msg <- Messages, {Queue, Reason} = Origin <- [dead_letters_message:origin(Msg)],
                                  lists:member(From, [<<>>, Queue]), lists:member(For, [<<>>, Reason])],
-    Letters = case Limit of null -> Matching; _ -> lists:sublist(Matching, Limit - Before) end,
-    Sweep = Sweep0#sweep{selected = Before + length(Letters)},
-
     case Act of
-        look -> lists:foldl(fun preview/2, Sweep, lists:sublist(Letters, max(0, ?PREVIEWS - Before)));
-        delete -> lists:foldl(fun doom/2, Sweep, Letters);
-        replay -> maps:fold(fun replay/3, Sweep, maps:groups_from_list(fun({{Queue, _}, _}) -> Queue end, Letters))
+        look ->
+            {Letters, Sweep} = within_limit(Matching, Sweep0),
+            lists:foldl(fun preview/2, Sweep, lists:sublist(Letters, max(0, ?PREVIEWS - Before)));
+        delete ->
+            {Letters, Sweep} = within_limit(Matching, Sweep0),
+            lists:foldl(fun doom/2, Sweep, Letters);
+        replay ->
+            {Letters, Sweep} = lists:foldl(fun address/2, {[], Sweep0}, Matching),
+            maps:fold(fun replay/3, Sweep, maps:groups_from_list(fun({{_, To}, _, _}) -> To end, lists:reverse(Letters)))
     end.
+
+within_limit(Matching, #sweep{request = #{limit := Limit}, selected = Before} = Sweep) ->
+    Letters = case Limit of null -> Matching; _ -> lists:sublist(Matching, Limit - Before) end,
+    {Letters, Sweep#sweep{selected = Before + length(Letters)}}.
 
 preview({{Queue, Reason}, Msg}, #sweep{previews = Previews} = Sweep) ->
     Content = try dead_letters_message:preview(Msg) catch _:_ -> #{properties => <<>>, payload => <<>>} end,
     Sweep#sweep{previews = [Content#{queue => Queue, reason => Reason} | Previews]}.
 
-count(Outcomes, #sweep{fates = Fates} = Sweep) ->
-    Sweep#sweep{fates = lists:foldl(fun(Key, Sums) -> Sums#{Key => maps:get(Key, Sums, 0) + 1} end, Fates, Outcomes)}.
+count(Outcomes, Sweep) -> count(Outcomes, 1, Sweep).
+
+count(Outcomes, Step, #sweep{fates = Fates} = Sweep) ->
+    Sweep#sweep{fates = lists:foldl(fun(Key, Sums) -> Sums#{Key => maps:get(Key, Sums, 0) + Step} end, Fates, Outcomes)}.
 
 %% ---- Deleting ----
 
@@ -125,23 +143,48 @@ selection(#sweep{doomed = Doomed, request = #{expect := Expected}}) ->
 delete(Origin, <<Some:?DELETED_AT_ONCE/binary, Rest/binary>>, Sweep) when Rest =/= <<>> ->
     delete(Origin, Rest, delete(Origin, Some, Sweep));
 delete(Origin, Fingerprints, #sweep{request = #{apply := false}} = Sweep) ->
-    count([{Origin, done} || <<_:16/binary>> <= Fingerprints], Sweep);
+    count([{{Origin, <<>>}, done} || <<_:16/binary>> <= Fingerprints], Sweep);
 delete(Origin, Fingerprints, #sweep{hold = Hold0} = Sweep) ->
-    {Ids, Hold} = lists:mapfoldl(fun dead_letters_hold:take/2, Hold0, [One || <<One:16/binary>> <= Fingerprints]),
+    {Taken, Hold1} = dead_letters_hold:take([One || <<One:16/binary>> <= Fingerprints], Hold0),
     require_client(Sweep),
 
-    {Held, Elsewhere} = lists:partition(fun is_integer/1, Ids),
-    dead_letters_hold:remove(Held, Hold),
-    count([{Origin, done} || _ <- Held] ++ [{Origin, elsewhere} || _ <- Elsewhere], Sweep#sweep{hold = Hold}).
+    Group = {Origin, <<>>},
+    {Held, Elsewhere} = lists:partition(fun(One) -> One =/= elsewhere end, Taken),
+    Hold = dead_letters_hold:remove([{One, Group} || One <- Held], Hold1),
+    count([{Group, done} || _ <- Held] ++ [{Group, elsewhere} || _ <- Elsewhere], Sweep#sweep{hold = Hold}).
 
 %% ---- Replaying ----
 
+%% Collects {Group, Letter, the message to send}. A letter without a queue would use up the limit of every replay.
+address(_, {_, #sweep{selected = Limit, request = #{limit := Limit}}} = Enough) -> Enough;
+address({Origin, Letter}, {Letters, Sweep0}) ->
+    {{To, Msg}, Sweep1} = destination(Origin, Letter, Sweep0),
+    #sweep{targets = #{To := Target}, selected = Selected} = Sweep = with_target(To, Sweep1),
+
+    case lists:member(Target, [no_origin, missing]) of
+        true -> {Letters, count([{{Origin, To}, Target}], Sweep)};
+        false -> {[{{Origin, To}, Letter, Msg} | Letters], Sweep#sweep{selected = Selected + 1}}
+    end.
+
+destination({Queue, <<"expired">>}, Letter, #sweep{request = #{queue := QName, force := Force}, forwardings = Known} = Sweep) ->
+    Forwarding = case Known of
+                     #{Queue := Found} -> Found;
+                     _ -> dead_letters_retry:forwarding(rabbit_misc:r(QName, queue, Queue), Force)
+                 end,
+    Destination = case dead_letters_retry:next(Letter, Forwarding) of
+                      {To, _} = Next when To =/= Queue, To =/= QName#resource.name -> Next;
+                      _ -> {Queue, dead_letters_message:revived(Letter)}
+                  end,
+    {Destination, Sweep#sweep{forwardings = Known#{Queue => Forwarding}}};
+destination({Queue, _}, Letter, Sweep) -> {{Queue, dead_letters_message:revived(Letter)}, Sweep}.
+
+with_target(Queue, #sweep{targets = Targets} = Sweep) when is_map_key(Queue, Targets) -> Sweep;
+with_target(Queue, #sweep{request = #{queue := QName, force := Force}, targets = Targets} = Sweep) ->
+    Sweep#sweep{targets = Targets#{Queue => dead_letters_target:open(rabbit_misc:r(QName, queue, Queue), Force)}}.
+
 replay(_, [], Sweep) -> Sweep;
-replay(Queue, Letters, #sweep{request = #{queue := QName, force := Force}, targets = Targets} = Sweep0) ->
-    Target0 = case Targets of
-                  #{Queue := Known} -> Known;
-                  _ -> dead_letters_target:open(rabbit_misc:r(QName, queue, Queue), Force)
-              end,
+replay(Queue, Letters, #sweep{targets = Targets} = Sweep0) ->
+    Target0 = map_get(Queue, Targets),
     {Now, Later} = case dead_letters_target:is_paced(Target0) of
                        true -> lists:split(1, Letters);
                        false -> {Letters, []}
@@ -151,17 +194,17 @@ replay(Queue, Letters, #sweep{request = #{queue := QName, force := Force}, targe
     replay(Queue, Later, Sweep#sweep{targets = Targets#{Queue => Target}}).
 
 move(Letters, Target0, #sweep{request = #{apply := Apply}} = Sweep) when not Apply; is_atom(Target0) ->
-    {Origins, Messages} = lists:unzip(Letters),
-    {Fates, Target} = lists:mapfoldl(fun dead_letters_target:admit/2, Target0, lists:map(fun dead_letters_message:revived/1, Messages)),
-    {Target, count(lists:zip(Origins, Fates), Sweep)};
+    {Groups, _, Messages} = lists:unzip3(Letters),
+    {Fates, Target} = lists:mapfoldl(fun dead_letters_target:admit/2, Target0, Messages),
+    {Target, count(lists:zip(Groups, Fates), Sweep)};
 move(Letters, Target0, #sweep{hold = Hold0} = Sweep) ->
-    {Ids, Hold} = lists:mapfoldl(fun dead_letters_hold:take/2, Hold0, [dead_letters_message:fingerprint(Msg) || {_, Msg} <- Letters]),
-    {Held, Elsewhere} = lists:partition(fun({Id, _}) -> is_integer(Id) end, lists:zip(Ids, Letters)),
+    {Taken, Hold1} = dead_letters_hold:take([dead_letters_message:fingerprint(Letter) || {_, Letter, _} <- Letters], Hold0),
+    {Held, Elsewhere} = lists:partition(fun({One, _}) -> One =/= elsewhere end, lists:zip(Taken, Letters)),
     require_client(Sweep),
 
-    {Fates, Target} = dead_letters_target:send([dead_letters_message:revived(Msg) || {_, {_, Msg}} <- Held], Target0),
+    {Fates, Target} = dead_letters_target:send([Msg || {_, {_, _, Msg}} <- Held], Target0),
     Sent = lists:zip(Held, Fates),
-    dead_letters_hold:remove([Id || {{Id, _}, done} <- Sent], Hold),
+    Hold = dead_letters_hold:remove([{One, Group} || {{One, {Group, _, _}}, done} <- Sent], Hold1),
 
-    Outcomes = [{Origin, Fate} || {{_, {Origin, _}}, Fate} <- Sent] ++ [{Origin, elsewhere} || {_, {Origin, _}} <- Elsewhere],
+    Outcomes = [{Group, Fate} || {{_, {Group, _, _}}, Fate} <- Sent] ++ [{Group, elsewhere} || {_, {Group, _, _}} <- Elsewhere],
     {Target, count(Outcomes, Sweep#sweep{hold = Hold})}.

@@ -4,7 +4,7 @@
 %% After the first message that stays, all later ones for that queue stay too, which keeps their order.
 -module(dead_letters_target).
 -include_lib("rabbit_common/include/resource.hrl").
--export([open/2, admit/2, is_paced/1, send/2]).
+-export([open/2, admit/2, is_paced/1, send/2, is_consumed/1]).
 -export_type([target/0]).
 
 %% Milliseconds: the wait for a free consumer, and the shortest TTL at which a delivery can be told from an expiry.
@@ -31,7 +31,7 @@ inspect(Q, Force) ->
                        true -> [undefined, undefined];
                        false -> [setting(<<"message-ttl">>, Q), setting(<<"expires">>, Q)]
                    end,
-    IsConsumed = prefetches(Q) =/= [],
+    IsConsumed = is_consumed(Q),
     MayDrop = not message_backup_import:rejects(Q),
     {Messages, Bytes, _} = Room = room(Q),
 
@@ -108,6 +108,9 @@ await(Condition, Deadline, Obstacle) ->
 clock() -> erlang:monotonic_time(millisecond).
 
 %% ---- The queue's state ----
+
+-spec is_consumed(amqqueue:amqqueue()) -> boolean().
+is_consumed(Q) -> prefetches(Q) =/= [].
 
 setting(Name, Q) -> rabbit_queue_type_util:args_policy_lookup(Name, fun erlang:min/2, Q).
 

@@ -152,13 +152,14 @@ def _act(env: str, request: Request, *, as_json: bool) -> None:
         progress_to(as_json)(f"note: {note}")
     if not request.apply:
         progress_to(as_json)(_how_to_apply(request, outcome))
-    elif outcome.left:
+    elif outcome.left and outcome.counts.total() != request.limit:
         raise typer.Exit(ExitCode.NOT_READY)
 
 
 def _how_to_apply(request: Request, outcome: Outcome) -> str:
     unseen = outcome.waiting - outcome.looked
-    more = f" ({unseen} of {outcome.waiting} were not inspected)" if unseen and not request.limit else ""
+    may_take_more = unseen and outcome.counts.total() != request.limit
+    more = f" ({unseen} of {outcome.waiting} were not inspected)" if may_take_more else ""
 
     how = "--yes to apply"
     if request.act is Act.DELETE and outcome.counts:

@@ -11,9 +11,10 @@ import pika
 from messaging.dead_letter import DeadLetter, read
 from messaging.errors import UnavailableError
 from messaging.replay_target import PACED, Limits, Obstacle
+from messaging.retry_loop import BYPASSED
 from messaging.sweep import CHANGED, DRY_RUN_LOOKS_AT, Act, Outcome, SelectionError, Sweep
 from rabbitmq_ec2.cluster.broker import Broker, quoted
-from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.cluster.errors import Rejected, Unreachable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
 SILENCE_SECONDS = 60
@@ -23,6 +24,11 @@ WITHOUT_PLUGIN = (
     "this cluster cannot replay with the original route, so consumers get it in the headers x-retry-exchange and "
     "x-retry-routing-key (docs/dead-letters.md#the-librarys-command)"
 )
+
+TAKEN_BACK = {
+    Act.REPLAY: "it was sent, but a node lost contact and it is still a dead letter: another replay sends it twice",
+    Act.DELETE: "a node lost contact, so it is still a dead letter: repeat the purge, starting with its dry run",
+}
 
 
 @dataclass(frozen=True)
@@ -47,6 +53,12 @@ def sweep(broker: Broker, parameters: Callable[[], Any], request: Request) -> Ou
     except SelectionError as error:
         remedy = "Repeat the dry run and use the options that it prints, or select with only --queue and --reason."
         raise OperationError(f"Nothing was deleted: {error}.", remedy, ExitCode.NOT_READY) from error
+    except Rejected as error:
+        remedy = (
+            "`dead-letters list` names the virtual hosts. The administrator needs the read permission on "
+            f"{request.queue} there, and for a replay the write permission on amq.default."
+        )
+        raise OperationError(f"{error}.", remedy) from error
     except (UnavailableError, Unreachable) as error:
         remedy = "`dead-letters list` names the virtual hosts; if the broker did not answer, see `status`."
         if request.apply:
@@ -73,10 +85,17 @@ def _in_plugin(broker: Broker, request: Request) -> Outcome | None:
     outcome.done = [_letter(preview) for preview in answer["previews"]]
     outcome.notes = [] if request.apply else [PACED.format(queue) for queue in answer["paced"]]
     for group in answer["fates"]:
+        target = group.get("target") or group["queue"]  # release 0.9 names none
+        if target != group["queue"] and (note := BYPASSED.format(group["queue"], target)) not in outcome.notes:
+            outcome.notes.append(note)
+
         if group["fate"] == "done":
             outcome.counts[group["queue"], group["reason"]] += group["count"]
         else:
-            outcome.left[Obstacle[group["fate"].upper()].value.format(group["queue"])] += group["count"]
+            outcome.left[Obstacle[group["fate"].upper()].value.format(target)] += group["count"]
+
+    if count := answer.get("taken_back"):
+        outcome.left[TAKEN_BACK[request.act]] = count
     return outcome
 
 

@@ -4,6 +4,7 @@ import json
 import re
 import struct
 import urllib.error
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import count, product
 
@@ -17,7 +18,17 @@ from messaging.sweep import Act, SelectionError, Sweep
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, HOLDING_QUEUES
 from rabbitmq_ec2.operations.dead_letters import commands
 from tests.lab.apart.brokers import broker_image, plain_brokers
-from tests.lab.apart.combinations.letter_tools import Tool, await_ready, consuming, drained, ids, make_letters, ready
+from tests.lab.apart.combinations.letter_tools import (
+    Tool,
+    await_ready,
+    consuming,
+    drained,
+    ids,
+    make_letters,
+    queue_work,
+    ready,
+    with_queue,
+)
 from tests.lab.apart.values.encoding import uint
 from tests.lab.apart.values.team import Team, broker_with_all_protocols
 
@@ -67,6 +78,19 @@ def channel(tool):
         yield opened
 
 
+@pytest.fixture
+def run(tool, monkeypatch):
+    monkeypatch.setattr(commands, "find_environment", lambda _: None)
+    monkeypatch.setattr(commands, "Deployment", lambda _: None)
+    monkeypatch.setattr(commands, "broker_of", lambda _: tool.api())
+    monkeypatch.setattr(commands, "amqp_parameters", lambda *_: tool.parameters())
+
+    def run(command, *options):
+        return CliRunner().invoke(commands.dead_letter_commands, [command, tool.vhost, *options])
+
+    return run
+
+
 def only(*tools):
     return pytest.mark.parametrize("tool", tools, indirect=True)
 
@@ -93,15 +117,7 @@ def test_a_purge_deletes_what_was_shown_although_urgent_letters_arrive(tool, cha
 
 
 @only("operator ours", "operator stock")
-def test_the_printed_purge_deletes_nothing_when_it_is_repeated(tool, channel, monkeypatch):
-    monkeypatch.setattr(commands, "find_environment", lambda _: None)
-    monkeypatch.setattr(commands, "Deployment", lambda _: None)
-    monkeypatch.setattr(commands, "broker_of", lambda _: tool.api())
-    monkeypatch.setattr(commands, "amqp_parameters", lambda *_: tool.parameters())
-
-    def run(command, *options):
-        return CliRunner().invoke(commands.dead_letter_commands, [command, tool.vhost, *options])
-
+def test_the_printed_purge_deletes_nothing_when_it_is_repeated(tool, channel, run):
     names = letters(channel, 5)
     options = re.search(r"add (.*) to delete exactly these", run("purge", "--limit", "2").output)[1].split()
 
@@ -310,3 +326,151 @@ def test_a_replay_resets_a_delivery_count_that_the_publisher_set(ours, producer,
 def test_the_api_refuses_an_incomplete_request(ours):
     with pytest.raises(urllib.error.HTTPError, match="400"):
         ours.api("POST", "dead-letters", {"vhost": "/", "queue": DEAD_LETTER, "act": "delete", "apply": True})
+
+
+@only("operator ours")
+def test_the_administrator_needs_permissions_in_the_virtual_host(tool, channel, run):
+    letters(channel, 2)
+    path = f"permissions/{tool.vhost}/guest"
+
+    def allowed():
+        results = {"show": run("show")} | {name: run(name, "--limit=1", "--yes") for name in ("replay", "purge")}
+        assert all("needs the read permission" in one.output for one in results.values() if one.exit_code)
+        return [name for name, one in results.items() if not one.exit_code]
+
+    tool.brokers.api("DELETE", path)
+    assert allowed() == []
+    tool.brokers.api("PUT", path, {"configure": ".*", "write": ".*", "read": "^orders$"})
+    assert allowed() == []
+    tool.brokers.api("PUT", path, {"configure": "", "write": "", "read": "^dead-letter$"})
+    assert allowed() == ["show", "purge"]
+    tool.brokers.api("PUT", path, {"configure": "", "write": "^amq.default$", "read": "^dead-letter$"})
+    assert run("replay", "--yes").output == "1 replayed: from orders, rejected\n"
+
+
+def test_a_limited_replay_gets_past_letters_that_have_no_queue(tool, channel, run):
+    channel.basic_publish(DEAD_LETTER, "", b"no origin")
+    make_letters(channel, "gone", ["gone"] * 70)
+    names = letters(channel, 4)
+
+    for name in names[:2]:
+        planned, done = (tool(Act.REPLAY, limit=1, apply=apply) for apply in (False, True))
+        assert (planned.counts, planned.left) == (done.counts, done.left)
+        assert done.left == {"it names no queue that it came from": 1, "there is no queue gone any more": 70}
+        assert ids(drained(channel, "orders")) == [name]
+
+    assert [run("replay", f"--limit={limit}", "--yes").exit_code for limit in (1, 2)] == [0, 1]
+    assert (ready(channel, "orders"), ready(channel, DEAD_LETTER)) == (2, 71)
+
+
+def forwarding(exchange, key):
+    return {"x-dead-letter-exchange": exchange, "x-dead-letter-routing-key": key}
+
+
+def park(channel, names, *, rejects):
+    """Each message passes `wait` once, and the consumer of `work` then gives up on it."""
+    for name in names:
+        channel.basic_publish("", "work" if rejects else "wait", b"", pika.BasicProperties(message_id=name))
+        if rejects:
+            channel.basic_reject(channel.basic_get("work")[0].delivery_tag, requeue=False)
+        await_ready(channel, "work", 1)
+        channel.basic_publish(DEAD_LETTER, "", b"", channel.basic_get("work", auto_ack=True)[1])
+
+
+@pytest.mark.parametrize(("exchange", "rejects"), [("", True), ("", False), ("amq.fanout", True)])
+def test_parked_letters_return_to_their_consumers_queue_as_far_as_it_has_room(tool, channel, exchange, rejects):
+    channel.queue_declare("work", durable=True, arguments=forwarding("", "wait") | {"x-max-length": 2})
+    channel.queue_declare("wait", durable=True, arguments=forwarding(exchange, "work") | {"x-message-ttl": 10})
+    channel.queue_declare("audit", durable=True)
+    channel.queue_bind("work", "amq.fanout")
+    park(channel, "abc", rejects=rejects)
+    channel.queue_bind("audit", "amq.fanout")
+
+    for apply in (False, True):
+        outcome = tool(Act.REPLAY, apply=apply)
+        assert (outcome.counts, outcome.left) == ({("wait", "expired"): 2}, {"queue work refuses: it is full": 1})
+        assert "passes expired messages on to work" in str(outcome.notes)
+
+    received = drained(channel, "work")
+    routes = {(sent.headers.get("x-retry-exchange", method.exchange), method.routing_key) for method, sent in received}
+    assert (ids(received), routes) == (["a", "b"], {(exchange, "work")})
+    assert (ids(drained(channel, DEAD_LETTER)), ready(channel, "audit")) == (["c"], 0)
+
+
+@pytest.mark.parametrize("route", [(DEAD_LETTER, ""), ("", DEAD_LETTER)])
+def test_a_queue_that_expires_messages_into_the_dead_letters_is_no_wait_queue(tool, channel, route):
+    channel.queue_declare("first", durable=True, arguments=forwarding("", "second"))
+    channel.queue_declare("second", durable=True, arguments=forwarding(*route) | {"x-message-ttl": 10})
+    channel.basic_publish("", "first", b"")
+    channel.basic_reject(channel.basic_get("first")[0].delivery_tag, requeue=False)
+    await_ready(channel, DEAD_LETTER, 1)
+
+    [why] = tool(Act.REPLAY, apply=True).left
+    assert why.startswith("it could expire in queue second")
+
+
+def test_a_queue_with_a_consumer_is_no_wait_queue(tool, channel):
+    channel.queue_declare("overdue", durable=True)
+    channel.queue_declare("orders", durable=True, arguments=forwarding("", "overdue") | {"x-message-ttl": 60_000})
+    deaths = {"x-death": [{"queue": "orders", "reason": "expired", "routing-keys": ["orders"]}]}
+    channel.basic_publish(DEAD_LETTER, "", b"", pika.BasicProperties(message_id="late", headers=deaths))
+
+    with consuming(tool, "orders") as received:
+        tool(Act.REPLAY, apply=True)
+    assert ids(received) == ["late"]
+
+
+@only("operator ours")
+def test_a_letter_that_the_queue_took_back_is_not_reported_as_replayed(tool, channel):
+    """The queue takes back all ten, as after a node's stall, while the first waits for a busy consumer."""
+    names = letters(channel, 10, {"x-message-ttl": 600_000})
+    channel.basic_publish("", "orders", b"live")
+    channel.basic_qos(prefetch_count=1)
+    next(channel.consume("orders"))
+    take_back = """
+        {ok, Consumers} = quorum_compat_queue:query(Q, query_consumers),
+        [Key] = maps:keys(Consumers),
+        {ok, _, _} = ra:process_command(amqqueue:get_pid(Q), rabbit_fifo:make_return(Key, lists:seq(0, 9)))"""
+
+    with ThreadPoolExecutor() as pool:
+        replay = pool.submit(tool, Act.REPLAY, apply=True)
+        await_ready(channel, DEAD_LETTER, 0)
+        with_queue(tool, take_back)
+        with consuming(tool, "orders") as received:
+            outcome = replay.result()
+
+    assert (outcome.counts.total(), outcome.left.total()) == (9, 1)
+    assert "another replay sends it twice" in str(outcome.left)
+    assert (ids(received), ids(drained(channel, DEAD_LETTER))) == (names, names[:1])
+
+
+@only("operator ours")
+def test_the_work_per_skipped_letter_does_not_grow(tool, channel):
+    work = []
+    for more in (2000, 18_000):
+        make_letters(channel, "skipped", list(map(str, range(more))))
+        make_letters(channel, "wanted", ["wanted"])
+
+        before = queue_work(tool)
+        outcome = tool(Act.DELETE, "wanted", apply=True)
+        work.append((queue_work(tool) - before) / outcome.waiting)
+        assert outcome.counts.total() == 1
+
+    assert work[1] < 2 * work[0]
+
+
+@only("operator ours")
+def test_a_command_whose_client_has_gone_stops_skipping(tool, channel):
+    make_letters(channel, "skipped", list(map(str, range(3000))))
+    letters(channel, 1)
+    leave_after_first_delivery = """
+        Client = spawn(fun Watch() ->
+            case quorum_compat_queue:query(Q, overview) of {ok, #{num_checked_out := 0}} -> Watch(); _ -> gone end
+        end),
+        dead_letters_sweep:run(#{queue => amqqueue:get_name(Q), act => delete, apply => true, force => false,
+                                 origin => <<"orders">>, reason => <<>>, limit => null, expect => <<>>}, Client)"""
+
+    assert with_queue(tool, leave_after_first_delivery) == "#{error => abandoned}"
+    were_held = [method.redelivered for method, _ in drained(channel, DEAD_LETTER)]
+    assert len(were_held) == 3001
+    assert 0 < sum(were_held) < 3000

@@ -42,6 +42,17 @@ class Tool:
         return self.brokers.channel(vhost=self.vhost)
 
 
+def with_queue(tool, expression):
+    """Has the broker evaluate Erlang in which Q is the dead-letter queue."""
+    name = f'rabbit_misc:r(<<"{tool.vhost}">>, queue, <<"{DEAD_LETTER}">>)'
+    return tool.brokers.evaluate(f"{{ok, Q}} = rabbit_amqqueue:lookup({name}), {expression}.")
+
+
+def queue_work(tool):
+    """The reductions of the dead-letter queue's process so far."""
+    return int(with_queue(tool, "element(2, process_info(whereis(element(1, amqqueue:get_pid(Q))), reductions))"))
+
+
 def ready(channel, queue):
     return channel.queue_declare(queue, passive=True).method.message_count
 

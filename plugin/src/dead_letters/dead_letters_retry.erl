@@ -1,0 +1,54 @@
+%% Finds the queue whose consumer parked a letter from a retry loop. Compare messaging/retry_loop.py.
+%%
+%% Such a letter last died in the loop's wait queue. Sent there, it would be dropped if the next queue is full or the wait
+%% queue expires, and would never leave if each message brings its own TTL. So it goes where the wait queue would send it.
+-module(dead_letters_retry).
+-include_lib("rabbit/include/mc.hrl").
+-include_lib("rabbit_common/include/rabbit.hrl").
+-export([forwarding/2, next/2]).
+-export_type([forwarding/0]).
+
+%% DEAD_LETTER, UNROUTABLE and DISCARD, rabbitmq_ec2/cluster/limits.py
+-define(CLUSTERS_QUEUES, [<<"dead-letter">>, <<"unroutable">>, <<"dead-letter.discard">>]).
+%% Routing through these changes nothing, and has the same result in a dry run.
+-define(PLAIN_TYPES, [direct, fanout, topic, headers]).
+
+-record(forwarding, {exchange :: #exchange{}, key :: binary() | undefined, expires_all :: boolean()}).
+-opaque forwarding() :: #forwarding{} | none.
+
+%% How a queue without consumers passes expired messages on. With Force, its TTL is no sign of a wait queue.
+-spec forwarding(rabbit_amqqueue:name(), Force :: boolean()) -> forwarding().
+forwarding(QName, Force) ->
+    maybe
+        {ok, Q} ?= rabbit_amqqueue:lookup(QName),
+        <<Name/binary>> ?= setting(<<"dead-letter-exchange">>, Q),
+        {ok, #exchange{type = Type} = Exchange} ?= rabbit_exchange:lookup(rabbit_misc:r(QName, exchange, Name)),
+        true ?= lists:member(Type, ?PLAIN_TYPES),
+        false ?= try dead_letters_target:is_consumed(Q) catch _:_ -> unknown end,
+
+        #forwarding{exchange = Exchange, key = setting(<<"dead-letter-routing-key">>, Q),
+                    expires_all = is_integer(setting(<<"message-ttl">>, Q)) andalso not Force}
+    else
+        _ -> none
+    end.
+
+%% The application's queue for a letter that expired, and the message with the route on which it arrived there.
+-spec next(mc:state(), forwarding()) -> {Queue :: binary(), mc:state()} | none.
+next(_, none) -> none;
+next(Letter, #forwarding{exchange = Exchange, expires_all = ExpiresAll} = Forwarding) ->
+    Msg = forwarded(dead_letters_message:revived(Letter), Forwarding),
+    Queues = [Name || #resource{name = Name} <- rabbit_exchange:route(Exchange, Msg, #{})],
+    IsOfApplication = Queues -- ?CLUSTERS_QUEUES =:= Queues,
+    FailedIn = [Name || Name <- Queues, lists:member(Name, dead_letters_message:failed_in(Letter))],
+
+    case {FailedIn, Queues} of
+        {[Queue], _} when IsOfApplication -> {Queue, Msg};
+        {_, [Queue]} when IsOfApplication, ExpiresAll -> {Queue, Msg};
+        _ -> none
+    end.
+
+forwarded(Msg, #forwarding{exchange = #exchange{name = #resource{name = Name}}, key = Key}) ->
+    Keys = case Key of undefined -> mc:routing_keys(Msg); _ -> [Key] end,
+    mc:set_annotation(?ANN_ROUTING_KEYS, Keys, mc:set_annotation(?ANN_EXCHANGE, Name, Msg)).
+
+setting(Name, Q) -> rabbit_queue_type_util:args_policy_lookup(Name, fun(_Policy, Argument) -> Argument end, Q).
