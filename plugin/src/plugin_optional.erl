@@ -9,6 +9,7 @@ features() ->
       "Replayed dead letters have their exchange and routing key only in headers."},
      {[migration_shovel_drain, migration_shovels],
       "A migration's shovel can compete with returning consumers, and repeat messages while it is refused."},
+     {[migration_renewal], "A migration's source queue with x-expires can expire while no command runs."},
      {[quorum_failover], "Queues take longer to elect a leader after a node is lost."},
      {[quorum_recovery], "A starting broker recovers its queues one at a time."},
      {[quorum_repair], "An incomplete queue or a replica that kept crashing waits until its broker restarts."},

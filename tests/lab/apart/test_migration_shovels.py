@@ -7,6 +7,10 @@ import pytest
 from rabbitmq_ec2.cluster.migration_plugins import PLUGINS
 from rabbitmq_ec2.lab.images.debian import OLD_DEBIAN
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
+from rabbitmq_ec2.operations.errors import ExitCode
+from rabbitmq_ec2.operations.migrate.cli.switch_commands import open_sheet
+from rabbitmq_ec2.operations.migrate.clusters.view import look
+from rabbitmq_ec2.operations.migrate.shovel.renewal import Renewal
 from tests.lab.apart.brokers import broker_image, plain_brokers
 from tests.lab.apart.migration_team import Team, until
 from tests.releases import check_out
@@ -217,10 +221,11 @@ def test_a_fixed_delivery_limit_costs_no_message(team):
     team.write_sheet(["strict"], shovel_despite_limit=["strict"])
     team.migrate("run")
     time.sleep(10)  # reconnections would have used up the limit
-    assert "shovel off --now" in team.migrate("status")
+    assert "shovel off --queue strict" in team.migrate("status")
 
     limit_size(team.target, DEFAULT_SIZE)
-    team.migrate("shovel", "off", "--now")
+    assert "no failed shovel" in team.migrate("shovel", "off", "--queue", "other", codes=(ExitCode.REFUSED,))
+    team.migrate("shovel", "off", "--queue", "strict")
     team.migrate("run")
     assert worker.receive([0]) == [0]
     team.migrate("shovel", "on")
@@ -259,3 +264,32 @@ def test_a_migration_that_release_0_8_began_can_end(team, tmp_path, ending):
     assert parked.receive(range(6)) == list(range(6))
     assert parked.keys[5] == "order.new"
     assert team.temporary_objects() == []
+
+
+def test_the_target_keeps_an_expiring_classic_queue_alive_until_the_renewal_stops(team, tmp_path):
+    queues = ["deleted", "kept"]
+    team.write_sheet(queues)
+    migration, sides = open_sheet(tmp_path / "migration.yaml")
+    for name in (*queues, "unlisted"):
+        team.declare(name, queue_type="classic", expires=6000)
+    consumers = [team.consume(team.source, name) for name in (*queues, "unlisted")]
+
+    def existing():
+        return [queue["name"] for queue in team.source.api("GET", f"queues/{team.vhost}")]
+
+    renewal = Renewal(sides)
+    renewal.start(migration, look(sides.source))
+    team.migrate("shovel", "off", "--now")
+    assert renewal.warnings(migration, look(sides.source)) == []
+
+    for consumer in consumers:
+        consumer.stop()
+    team.source.api("DELETE", f"queues/{team.vhost}/deleted")
+    team.publish(team.source, "kept", range(5))
+    until(lambda: "unlisted" not in existing())
+    time.sleep(3)
+    assert team.state(team.source, "kept").message_count == 5
+
+    renewal.stop()
+    until(lambda: not existing())
+    assert renewal.leftovers() == []
