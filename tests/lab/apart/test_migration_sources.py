@@ -122,7 +122,7 @@ def test_the_manual_moves_an_upstream_and_a_global_parameter(shop, source, targe
     until(lambda: received.extend(shop.take(target, "jobs")) or len(received) >= 20)
     assert received == list(range(20))
     assert [one.what for one in parameters.uncopied(shop.sides) if "static" not in one.what] == []
-    assert "would stop the target's federation-upstream partner" in shop.call("plugins", "off", expect=3)
+    assert "would stop the target's federation-upstream partner" in shop.call("plugins", "off", expect=5)
 
 
 def test_the_limit_that_preflight_asks_for_leaves_room_for_the_applications(shop, target):

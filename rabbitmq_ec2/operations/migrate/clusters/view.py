@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from rabbitmq_ec2.cluster.broker import Broker
+from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.operations.migrate.clusters.connection_names import is_instance_of
 from rabbitmq_ec2.operations.migrate.clusters.queue_state import COLUMNS, Queue
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Side
@@ -35,17 +36,18 @@ class Connection:
     """The queues that it consumes. Only a View's connections have them."""
     has_channels: bool = field(default=True, compare=False)
     """Whether its protocol is AMQP 0-9-1."""
+    rotated_from: str = field(default="", compare=False)
+    """The managed user whose second login it uses. Only a View's connections have it."""
 
     def belongs_to(self, name: str, service: Service) -> bool:
         """Whether its name and user fit the service. They can fit several (plan/recognition.py)."""
         if self.vhost != service.vhost:
             return False
-        if service.user and self.user != service.user:
+        users = (self.user, self.rotated_from)
+        if service.user and service.user not in users:
             return False
         if service.connection or not service.user:
-            return is_instance_of(self.name, service.connection or name) or (
-                not service.connection and self.user == name
-            )
+            return is_instance_of(self.name, service.connection or name) or (not service.connection and name in users)
         return True
 
     @classmethod
@@ -87,12 +89,15 @@ class View:
 
 
 def look(side: Side) -> View:
-    """Four requests, whatever the number of queues. Raises Unreachable."""
+    """Four or five requests, whatever the number of queues. Raises Unreachable."""
     queues = side.broker.get(f"queues?columns={COLUMNS}", list)
     exchanges = side.broker.get("exchanges?columns=vhost,name,message_stats.publish_in", list)
     connections = {
         item["name"]: Connection.of(item) for item in side.broker.get("connections", list) if item.get("user")
     }
+
+    rotated = _second_logins(side, {connection.user for connection in connections.values()})
+    connections = {key: replace(one, rotated_from=rotated.get(one.user, "")) for key, one in connections.items()}
 
     listed = side.broker.get("consumers", list)
     for item in listed:
@@ -140,6 +145,14 @@ def published_by(broker: Broker) -> list[tuple[Connection, int]]:
     for channel in broker.get("channels?columns=connection_details,message_stats.publish", list):
         counts[(channel.get("connection_details") or {}).get("name", "")] += _count(channel, "publish")
     return [(Connection.of(item), counts[item["name"]]) for item in broker.get("connections", list) if item.get("user")]
+
+
+def _second_logins(side: Side, logins: Collection[str]) -> dict[str, str]:
+    """The user of each NAME-2 that the cluster manages. Any other user with such a name is unrelated to NAME."""
+    candidates = {login for login in logins if login.endswith("-2") and not login.startswith(PREFIX)}
+    users = side.broker.get("users", list) if candidates else []
+    managed = {user["name"] for user in users if any(tag.startswith(MANAGED) for tag in user.get("tags", ()))}
+    return {login: login.removesuffix("-2") for login in candidates & managed}
 
 
 def _place(item: Mapping[str, Any]) -> Place:

@@ -6,6 +6,7 @@ from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Side
 from rabbitmq_ec2.operations.migrate.clusters.view import Connection
 from rabbitmq_ec2.operations.migrate.preflight.facts import Case, Finding
 from rabbitmq_ec2.operations.migrate.shovel.directions import delay_queues
+from rabbitmq_ec2.operations.migrate.shovel.renewal import renewable
 
 MANUAL = "docs/migration-source.md#connection-limits"
 
@@ -22,20 +23,21 @@ def connection_limits(case: Case) -> Iterator[Finding]:
 
     for vhost in case.migration.vhosts():
         shovels = sum(queue.vhost == vhost for queue in queues)
+        renewals = int(vhost in renewable(case.migration, case.source))
         clients = sum(connection.vhost == vhost for connection in connections)
 
         # A client that restarts often connects before its old connection has closed.
-        comfortable = shovels + 2 * clients
+        comfortable = shovels + renewals + 2 * clients
         remedy = f"Raise `max-connections` to {comfortable + 1} or more until the migration ends ({MANUAL})."
 
-        for name, limits in (("source", source), ("target", target)):
+        for name, limits, ours in (("source", source, shovels + renewals), ("target", target, shovels)):
             limit = limits.get(vhost, -1)
             if 0 <= limit <= comfortable:
                 text = (
                     f"virtual host {vhost} allows {limit} connections on the {name}, and needs up to "
-                    f"{shovels + clients}: {shovels} for shovels and {clients} for today's clients"
+                    f"{ours + clients}: {ours} for the migration and {clients} for today's clients"
                 )
-                yield Finding("no-go" if limit <= shovels + clients else "note", f"the {name}'s operator", text, remedy)
+                yield Finding("no-go" if limit <= ours + clients else "note", f"the {name}'s operator", text, remedy)
 
 
 def _limits(side: Side) -> dict[str, int]:

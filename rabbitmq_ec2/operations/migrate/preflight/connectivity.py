@@ -111,7 +111,9 @@ def _try(sides: Sides, vhost: str) -> str:
         sides.source.broker.bind(vhost, queue, queue)
         sides.source.broker.change("POST", f"exchanges/{place}/publish", body)
         shovels.create(trial)
-        if errors := _connection_errors(sides, trial):
+
+        # A busy node's first handshake loads the TLS code and the CAs, which can exceed the source's limit of 5 s.
+        if errors := _connection_errors(sides, trial) and _connection_errors(sides, trial):
             return errors
 
         deadline = time.monotonic() + LIMIT_SECONDS

@@ -28,7 +28,7 @@ class FakeApi:
         if method == "GET":
             return Answer(200, self.lists[path]) if path in self.lists else Answer(404, "")
         if path == "migration-connection":
-            return Answer(200, self.lists[path]) if path in self.lists else Answer(405, "")
+            return Answer(200, self.lists[path].pop(0)) if path in self.lists else Answer(405, "")
         if path.endswith("/get"):
             self.looked_into.append(unquote(path.split("/")[2]))
             return Answer(200, [{}] if self.looked_into[-1] in self.messages else [])

@@ -69,3 +69,11 @@ def test_a_trial_deletes_only_a_queue_of_its_own(monkeypatch):
 def test_tls_is_verified_and_accepts_wildcards_unless_the_address_says_otherwise(address, query):
     side = replace(FakeApi().side("old"), amqp=address)
     assert side.uri(SimpleNamespace(username="u", password="p"), "/").partition("?")[2] == query
+
+
+@pytest.mark.parametrize(("again", "trouble"), [({}, ""), ({"b": "timeout", "c": "timeout"}, "timeout (on b, c)")])
+def test_a_node_that_fails_twice_is_named_although_the_message_arrives(again, trouble, monkeypatch):
+    answers = [{"failures": {"a": "closed"}}, {"failures": again}]
+    target = FakeApi(**{"vhosts/%2F": {}, "migration-connection": answers}).side("target")
+    monkeypatch.setattr(target.broker, "peek", lambda *_: True)
+    assert connectivity._try(Sides(FakeApi().side("old"), target), "/") == trouble

@@ -9,7 +9,9 @@ from typer.testing import CliRunner
 from rabbitmq_ec2.cli import app
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.migrate.cli import switch_commands, wave_commands
+from rabbitmq_ec2.operations.migrate.clusters.view import look
 from rabbitmq_ec2.operations.migrate.definitions import parameters
+from rabbitmq_ec2.operations.migrate.file.model import Service
 from rabbitmq_ec2.operations.migrate.shovel.following import Follower
 from tests.unit.operations.migrate.fake_pair import FakePair
 from tests.unit.operations.migrate.fake_side import queue
@@ -110,3 +112,20 @@ def test_a_command_warns_of_an_untested_series_before_its_first_shovel(command, 
     result = CliRunner().invoke(app, ["migrate", *command.split()])
     assert result.exit_code == 130, result.output
     assert ("may lose messages" in result.output) == (version == "4.4.1")
+
+
+def test_renewing_an_expiring_queue_takes_a_connection_on_the_source():
+    world = World()
+    world.source.lists["queues"][0]["arguments"] = {"x-expires": 60_000}
+    world.source.lists["vhost-limits"] = [{"vhost": "/", "value": {"max-connections": 4}}]
+    assert [one.severity for one in world.findings() if "max-connections" in one.remedy] == ["no-go", "note"]
+
+
+@pytest.mark.parametrize(("tags", "expected"), [(["managed:cluster"], ["orders", "orders-2"]), ([], ["orders-2"])])
+def test_a_service_is_recognized_under_the_second_login_of_a_managed_user(tags, expected):
+    pair = FakePair()
+    pair.target.lists["users"] = [{"name": "orders-2", "tags": tags}]
+    pair.target.lists["connections"] = [{"name": "a -> b", "vhost": "/", "user": "orders-2"}]
+
+    view = look(pair.sides.target)
+    assert [user for user in ("orders", "orders-2") if view.of("shop", Service(owner="team", user=user))] == expected
