@@ -18,7 +18,7 @@ def router_address(vpc):
 
 @contextmanager
 def forwarded(port, *, into="", out_of=""):
-    """From loopback `into` a VPC's namespace, or `out_of` one, at its router's address, to loopback."""
+    """From loopback `into` a VPC's namespace, or `out_of` one, at any of its addresses, to loopback."""
 
     def accept():
         with suppress(OSError):
@@ -33,7 +33,7 @@ def forwarded(port, *, into="", out_of=""):
                 for ends in ((client, server), (server, client)):
                     threading.Thread(target=_pump, args=ends, daemon=True).start()
 
-    address = router_address(out_of) if out_of else "127.0.0.1"
+    address = "0.0.0.0" if out_of else "127.0.0.1"
     with _call(out_of, partial(socket.create_server, (address, port), backlog=200)) as listener:
         threading.Thread(target=accept, daemon=True).start()
         try:
