@@ -33,6 +33,8 @@ class Ledger:
     pending_versions: list[str] = field(default_factory=list)
     """Secret versions that RabbitMQ accepts, and that a rotation may make current."""
     problems: list[str] = field(default_factory=list)
+    rolled_back: list[str] = field(default_factory=list)
+    """Users whose secret seemed to hold a revoked value. Unlike a problem, that fails no deployment."""
 
     @classmethod
     def read(cls, table: Table) -> Ledger:
@@ -41,7 +43,7 @@ class Ledger:
             return cls()
         found = unpack(item["packed"])
         owned = {Key(*key) for key in found["owned"]}
-        return cls(owned, found["applied"], found["pending_versions"], found["problems"])
+        return cls(owned, found["applied"], found["pending_versions"], found["problems"], found.get("rolled_back", []))
 
     def packed(self) -> str:
         """The stored form, which is equal for equal ledgers."""

@@ -96,6 +96,13 @@ class Broker:
             body = [{**one, **one["value"]} for one in body] if isinstance(body, list) else {**body, **body["value"]}
         return Answer(again.status, body)
 
+    def knows_login(self) -> bool:
+        """Whether this client's password is valid, even if its user has no tag for the management API."""
+        answer = self._request("GET", "/api/whoami")
+        if answer.status not in (200, 401):
+            raise _failure("GET", "whoami", answer)
+        return answer.status == 200 or "Not management user" in str(answer.body)
+
     def serves(self, health_check_path: str) -> bool:
         """Whether the load balancers would find this node healthy."""
         try:

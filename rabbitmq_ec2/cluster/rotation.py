@@ -17,7 +17,7 @@ import string
 import uuid
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from botocore.exceptions import ClientError
@@ -61,6 +61,22 @@ class Order:
     """Whether to revoke the replaced value at once, even if it is in use."""
     retired_at: str = ""
     """When the replaced value was revoked."""
+    kept: str = ""
+    """The version whose login the last revocation left. Later orders inherit it. Empty before release 0.10."""
+    revoked_through: str = ""
+    """Every other version that was created until then is revoked. This time is by Secrets Manager's clock."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the new value is current, and the one that it replaced is still valid."""
+        return bool(self.current_at) and not self.retired_at
+
+    def has_revoked(self, version: str, created_at: datetime) -> bool:
+        """Whether this version must not be applied again, even if a rollback makes it AWSCURRENT."""
+        is_ordered = version == self.version and not self.retired_at
+        if not self.kept or version == self.kept or is_ordered:
+            return False
+        return created_at <= parse_stamp(self.revoked_through)
 
 
 class Orders:
@@ -92,19 +108,13 @@ class Orders:
         return self._write(name, replace(order, current_at=self._clock.stamp()), condition, values)
 
     def current_value(self, client: SecretsManagerClient, name: str, secret_id: str) -> GetSecretValueResponseTypeDef:
-        """The AWSCURRENT value, never one that the last rotation replaced. The table is strongly consistent."""
-        order = self.read().get(name)
-        found = client.get_secret_value(SecretId=secret_id, VersionStage="AWSCURRENT")
-        if not (order and order.current_at) or order.version == found["VersionId"]:
-            return found
-        if self._clock.now() - parse_stamp(order.current_at) > PROPAGATION:
-            return found
-        ordered = client.get_secret_value(SecretId=secret_id, VersionId=order.version)
-        return found if found["CreatedDate"] > ordered["CreatedDate"] else ordered  # newer: put there manually
+        """The value in force: see `read_current`. The table is strongly consistent."""
+        return read_current(client, secret_id, self.read().get(name), self._clock)
 
-    def now_retired(self, name: str, order: Order) -> bool:
-        """Record that the replaced value is revoked."""
-        return self.change(name, order, retired_at=self._clock.stamp())
+    def now_retired(self, name: str, order: Order, kept: str = "", through: str = "") -> bool:
+        """Record that the replaced value is revoked. For a user, `kept` and `through` say which versions that ends."""
+        retired_at = order.retired_at or self._clock.stamp()
+        return self.change(name, order, retired_at=retired_at, kept=kept, revoked_through=through)
 
     def _attribute(self, name: str) -> str:
         """The attribute with a secret's order: letters, digits and underscores."""
@@ -133,24 +143,24 @@ class Rotation:
         """The version to rotate to: that of an interrupted rotation, or a new one."""
         current, order = self._current(), self._orders.read().get(self.name)
         if order and not order.current_at:
-            pending = self._pending()
-            if pending and pending[0] == order.version and self._is_next(pending[1], current[1]):
+            pending = staged_value(self._client, self._id, "AWSPENDING")
+            if pending and pending["VersionId"] == order.version and self._follows(pending, current):
                 return order.version
         return str(uuid.uuid4())
 
     def create(self, version: str) -> None:
         """Store the new value, unless it is there. Raises StillValid."""
         current, order = self._current(), self._orders.read().get(self.name)
-        if order and order.version != version and order.current_at and not order.retired_at:
+        if order and order.version != version and order.is_open:
             raise StillValid(f"{self.name} was rotated at {order.current_at}, and its previous value is still valid")
-        pending = self._pending()
-        if (pending and pending[0] == version) or current[0] == version:
+        pending = staged_value(self._client, self._id, "AWSPENDING")
+        if (pending and pending["VersionId"] == version) or current["VersionId"] == version:
             return
         try:
             self._client.put_secret_value(
                 SecretId=self._id,
                 ClientRequestToken=version,
-                SecretString=self._next(current[1]),
+                SecretString=self._next(current["SecretString"]),
                 VersionStages=["AWSPENDING"],
             )
         except ClientError as error:
@@ -162,7 +172,15 @@ class Rotation:
         order = self._orders.read().get(self.name)
         if order and order.version == version:
             return
-        if not self._orders.place(self.name, Order(version, keep_seconds=keep_seconds)):
+
+        following = Order(version, keep_seconds=keep_seconds)
+        if order and order.kept:
+            following = replace(following, kept=order.kept, revoked_through=order.revoked_through)
+            stored = version_value(self._client, self._id, version)
+            if stored and order.has_revoked(version, stored["CreatedDate"]):  # a late retry of the function
+                raise StillValid(f"another rotation of {self.name} took over")
+
+        if not self._orders.place(self.name, following):
             raise StillValid(f"another rotation of {self.name} started first")
 
     def missing(self, version: str, nodes: Sequence[str]) -> str | None:
@@ -177,16 +195,25 @@ class Rotation:
         return f"not yet applied on {', '.join((node for node, done in accepted.items() if not done))}"
 
     def finish(self, version: str) -> None:
-        """Make the version AWSCURRENT."""
-        current = self._current()
-        if current[0] != version:
-            self._client.update_secret_version_stage(
-                SecretId=self._id,
-                VersionStage="AWSCURRENT",
-                MoveToVersionId=version,
-                RemoveFromVersionId=current[0],
-            )
-            self._record_current(version)  # without reading it back: that read may be stale
+        """Make the version AWSCURRENT. Raises StillValid if another rotation took over."""
+        self._require_order(version)
+        in_force = self._current()["VersionId"]
+        if in_force == version:
+            return
+
+        try:
+            self._move_current(in_force, version)
+        except ClientError as error:
+            if error_code(error) != "InvalidParameterException":
+                raise
+            # A rollback has put the label on a version that is not in force.
+            self._move_current(self._client.get_secret_value(SecretId=self._id)["VersionId"], version)
+        self._record_current(version)  # without reading it back: that read may be stale
+
+    def _move_current(self, source: str, target: str) -> None:
+        self._client.update_secret_version_stage(
+            SecretId=self._id, VersionStage="AWSCURRENT", MoveToVersionId=target, RemoveFromVersionId=source
+        )
 
     def settle(self) -> None:
         """Record in the order that its version is current, in case the process that moved the label was interrupted."""
@@ -197,21 +224,21 @@ class Rotation:
         if order is None or order.version != version:
             raise StillValid(f"another rotation of {self.name} took over")
 
-    def _current(self) -> tuple[str, str]:
+    def _current(self) -> GetSecretValueResponseTypeDef:
         """The current version and value. Also records in the order that its version is current."""
         found = self._orders.current_value(self._client, self.name, self._id)
         self._record_current(found["VersionId"])
-        return found["VersionId"], found["SecretString"]
+        return found
 
     def _record_current(self, version: str) -> None:
         order = self._orders.read().get(self.name)
         if order and not order.current_at and order.version == version:
             self._orders.now_current(self.name, order)
 
-    def _pending(self) -> tuple[str, str] | None:
-        """The version and value of AWSPENDING, or None."""
-        answer = staged_value(self._client, self._id, "AWSPENDING")
-        return None if answer is None else (answer["VersionId"], answer["SecretString"])
+    def _follows(self, pending: GetSecretValueResponseTypeDef, current: GetSecretValueResponseTypeDef) -> bool:
+        """A rotation's version must be the newest, because `read_current` takes a newer one for a later edit."""
+        is_newest = pending["CreatedDate"] >= current["CreatedDate"]
+        return is_newest and self._is_next(pending["SecretString"], current["SecretString"])
 
     def _next(self, current: str) -> str:
         new = new_password()
@@ -226,10 +253,46 @@ class Rotation:
         return bool(json.loads(pending)["username"] == other_name(self.name, json.loads(current)["username"]))
 
 
+def read_current(
+    client: SecretsManagerClient, secret: str, order: Order | None, clock: Clock, stored: str | None = None
+) -> GetSecretValueResponseTypeDef:
+    """The value in force. That is AWSCURRENT, unless the read is stale or a rollback has made a revoked value current.
+
+    `stored` is a version that a deployment has just stored.
+    """
+    found = client.get_secret_value(SecretId=secret)
+    is_recent = order and order.current_at and clock.now() - parse_stamp(order.current_at) < PROPAGATION
+    for version in (stored, order.version if order and is_recent else None):
+        if version and version != found["VersionId"]:
+            known = client.get_secret_value(SecretId=secret, VersionId=version)
+            found = known if known["CreatedDate"] >= found["CreatedDate"] else found
+
+    if order and order.has_revoked(found["VersionId"], found["CreatedDate"]):
+        return client.get_secret_value(SecretId=secret, VersionId=order.version if order.is_open else order.kept)
+    return found
+
+
+def latest_creation(client: SecretsManagerClient, secret_id: str, order: Order, kept: str) -> str:
+    """`Order.revoked_through` for a revocation that ends this order and leaves the version `kept`."""
+    values = [client.get_secret_value(SecretId=secret_id, VersionId=kept)]
+    if order.version != kept and (ordered := version_value(client, secret_id, order.version)):
+        values.append(ordered)
+    return max(value["CreatedDate"] for value in values).isoformat()
+
+
 def staged_value(client: SecretsManagerClient, secret_id: str, stage: str) -> GetSecretValueResponseTypeDef | None:
     """The version with this staging label, or None if there is none."""
+    return _optional_value(client, SecretId=secret_id, VersionStage=stage)
+
+
+def version_value(client: SecretsManagerClient, secret_id: str, version: str) -> GetSecretValueResponseTypeDef | None:
+    """None if the version belonged to a deleted secret of this name, or is too new for a stale read."""
+    return _optional_value(client, SecretId=secret_id, VersionId=version)
+
+
+def _optional_value(client: SecretsManagerClient, **request: str) -> GetSecretValueResponseTypeDef | None:
     try:
-        return client.get_secret_value(SecretId=secret_id, VersionStage=stage)
+        return client.get_secret_value(**request)
     except ClientError as error:
         if error_code(error) == "ResourceNotFoundException":
             return None
@@ -239,6 +302,10 @@ def staged_value(client: SecretsManagerClient, secret_id: str, stage: str) -> Ge
 def new_password() -> str:
     """32 letters and digits, which need no quoting wherever they end up."""
     return "".join(random.choice(string.ascii_letters + string.digits) for _ in range(32))
+
+
+def login_names(user: str) -> tuple[str, str]:
+    return user, other_name(user, user)
 
 
 def other_name(user: str, name: str) -> str:

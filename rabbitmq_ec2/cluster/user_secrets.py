@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING
 from rabbitmq_ec2.cluster.applied_objects import Ledger
 from rabbitmq_ec2.cluster.authority import PUBLISHED
 from rabbitmq_ec2.cluster.broker import quoted
-from rabbitmq_ec2.cluster.clock import Clock, parse_stamp
+from rabbitmq_ec2.cluster.clock import Clock
 from rabbitmq_ec2.cluster.declarations import REQUEST
 from rabbitmq_ec2.cluster.node_table import Item, Table
 from rabbitmq_ec2.cluster.protocols import STREAM
-from rabbitmq_ec2.cluster.rotation import PROPAGATION, Order, Orders, Rotation, new_password, other_name
+from rabbitmq_ec2.cluster.rotation import Order, Orders, Rotation, new_password, other_name
+from rabbitmq_ec2.cluster.rotation import read_current as read_current
 
 if TYPE_CHECKING:
     from mypy_boto3_secretsmanager.client import SecretsManagerClient
-    from mypy_boto3_secretsmanager.type_defs import GetSecretValueResponseTypeDef
 
 CA_CERTIFICATE = "ca_certificate"
 
@@ -46,19 +46,6 @@ def secret_string(fields: Item, table: Table) -> str:
     if CA_CERTIFICATE in fields and (published := table.get(PUBLISHED)):
         value[CA_CERTIFICATE] = published["pem"]
     return json.dumps(value)
-
-
-def read_current(
-    client: SecretsManagerClient, secret: str, order: Order | None, clock: Clock, stored: str | None = None
-) -> GetSecretValueResponseTypeDef:
-    """AWSCURRENT, but nothing older than what a rotation or deployment has just stored: reads can be stale."""
-    found = client.get_secret_value(SecretId=secret)
-    is_recent = order and order.current_at and clock.now() - parse_stamp(order.current_at) < PROPAGATION
-    for version in (stored, order.version if order and is_recent else None):
-        if version and version != found["VersionId"]:
-            known = client.get_secret_value(SecretId=secret, VersionId=version)
-            found = known if known["CreatedDate"] >= found["CreatedDate"] else found
-    return found
 
 
 class UserOrders(Orders):

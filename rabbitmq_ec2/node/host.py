@@ -18,6 +18,7 @@ from rabbitmq_ec2.cluster.lock import MaintenanceLock
 from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.cluster.node_table import Table
 from rabbitmq_ec2.cluster.ownership import Fence
+from rabbitmq_ec2.cluster.rotation import Orders
 from rabbitmq_ec2.node.credentials import logins
 from rabbitmq_ec2.node.credentials.certificate import Certificates
 from rabbitmq_ec2.node.machine.lifecycle_hooks import Hook, Signals
@@ -127,8 +128,12 @@ class Host:
         if answer.status != 401 or self.clock.monotonic() < self._refused_until:
             return answer
         self._refused_until = self.clock.monotonic() + REFUSED_SECONDS
-        fresh = logins.fetch_login(self.aws.secretsmanager, self.instance.secrets[user])
-        if fresh == login:
-            return answer
-        logins.store(self.paths, {user: fresh})
-        return loopback.request(method, path, port=PORT, login=(fresh.username, fresh.password), **more)
+        order = Orders(self.table, self.clock).read().get(user)
+        for fresh in logins.candidates(self.aws.secretsmanager, self.instance.secrets[user], order, self.clock):
+            if fresh == login:
+                continue
+            answer = loopback.request(method, path, port=PORT, login=(fresh.username, fresh.password), **more)
+            if answer.status != 401:
+                logins.store(self.paths, {user: fresh})
+                break
+        return answer

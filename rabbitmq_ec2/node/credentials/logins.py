@@ -6,12 +6,13 @@ import base64
 import hashlib
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from rabbitmq_ec2.cluster.clock import Clock
 from rabbitmq_ec2.cluster.errors import NotYet, Refusal
-from rabbitmq_ec2.cluster.rotation import SHARED_KEYS, USERS
+from rabbitmq_ec2.cluster.rotation import SHARED_KEYS, USERS, Order, read_current, version_value
 from rabbitmq_ec2.node.machine.files import directory, write
 from rabbitmq_ec2.node.machine.paths import Paths
 
@@ -80,6 +81,15 @@ def fetch_key(client: SecretsManagerClient, arn: str, version: str | None = None
 def fetch_login(client: SecretsManagerClient, arn: str, version: str | None = None) -> Login:
     """Read a user's login, by default its current version. Raises Refusal if it is malformed."""
     return parse_login(_get(client, arn, version), arn)
+
+
+def candidates(client: SecretsManagerClient, arn: str, order: Order | None, clock: Clock) -> Iterator[Login]:
+    """The login in force, and then those of the last rotation, which RabbitMQ still has after an edit of the secret."""
+    yield parse_login(read_current(client, arn, order, clock), arn)
+
+    for version in filter(None, (order.version, order.kept) if order else ()):
+        if value := version_value(client, arn, version):
+            yield parse_login(value, arn)
 
 
 def parse_login(answer: GetSecretValueResponseTypeDef, arn: str) -> Login:

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
+from functools import partial
 
+from rabbitmq_ec2.cluster.applied_objects import Ledger
 from rabbitmq_ec2.cluster.aws import AwsError
 from rabbitmq_ec2.cluster.clock import parse_stamp
+from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.journal import log
-from rabbitmq_ec2.cluster.rotation import Order, Orders
+from rabbitmq_ec2.cluster.rotation import USERS, Order, Orders, other_name
+from rabbitmq_ec2.cluster.user_secrets import UserOrders, secret_name
 from rabbitmq_ec2.node.credentials import logins
+from rabbitmq_ec2.node.credentials.leftover_logins import has_both_logins
 from rabbitmq_ec2.node.host import Host
 
 LOOK_EVERY_SECONDS = 300.0
@@ -20,6 +27,9 @@ BROKEN_OFF_SECONDS = 300.0
 
 OVERDUE_SECONDS = 86400.0
 """A replaced login that is still used this long after `keep_seconds` belongs to a client that was not updated."""
+
+MAX_REPORTED = 50
+"""Hundreds of users can be overdue at once, and the report is written to the node table every minute."""
 
 
 @dataclass(frozen=True)
@@ -39,21 +49,66 @@ class Rotations:
         self._looked_at: dict[str, float] = {}
 
     def unfinished(self) -> list[str]:
-        """A sentence for each: what is wrong, and what to do. Empty also if AWS does not answer."""
-        host = self._host
+        """A sentence for each: what is wrong, and what to do. What cannot be read is left out."""
+        found: list[str] = []
+        with self._tolerating():
+            for check in self._checks():
+                with self._tolerating():
+                    found += filter(None, [check()])
+                if len(found) == MAX_REPORTED:
+                    break
+        return found
+
+    @contextmanager
+    def _tolerating(self) -> Iterator[None]:
         try:
-            orders, mine = self._orders.read(), logins.versions(host.paths)
-            found = [
-                unfinished(
-                    name, version, orders.get(name), self._wanted(name, version, orders.get(name)), host.clock.now()
-                )
-                for name, version in mine.items()
-            ]
+            yield
         except AwsError as error:
             log.warning("metrics: cannot determine the rotation state: %s", error)
-            host.task_failures.tolerate(error)
-            return []
-        return [what for what in found if what]
+            self._host.task_failures.tolerate(error)
+
+    def _checks(self) -> Iterator[Callable[[], str | None]]:
+        host = self._host
+        orders = self._orders.read()
+        for name, version in logins.versions(host.paths).items():
+            yield partial(self._of_cluster, name, version, orders.get(name))
+
+        of_users = UserOrders(host.table, host.clock).read()
+        rolled_back = Ledger.read(host.table).rolled_back if of_users else []
+        for user, order in sorted(of_users.items()):
+            yield partial(self._of_application, user, order, seems_rolled_back=user in rolled_back)
+
+    def _of_cluster(self, name: str, mine: str, order: Order | None) -> str | None:
+        found = unfinished(name, mine, order, self._wanted(name, mine, order), self._host.clock.now())
+        is_rotating = order is not None and not order.retired_at
+        if found or is_rotating or name not in USERS:
+            return found
+
+        try:
+            has_leftover = has_both_logins(self._host.broker("administrator"), name)
+        except NotYet:
+            return None  # other metrics report a broker that does not answer
+        if not has_leftover or self._orders.read().get(name) != order:
+            return None
+
+        leftover = other_name(name, logins.stored(self._host.paths, name).username)
+        return (
+            f"{name}: RabbitMQ also has the user {leftover}, which the secret does not name. "
+            "Move its clients to another login and delete it, because the next rotation overwrites it"
+        )
+
+    def _of_application(self, user: str, order: Order, *, seems_rolled_back: bool) -> str | None:
+        host = self._host
+        client, secret = host.aws.secretsmanager, secret_name(host.cluster.name, user)
+        if not order.current_at:
+            created_at = client.get_secret_value(SecretId=secret, VersionId=order.version)["CreatedDate"]
+            return _interrupted(user, created_at, host.clock.now())
+
+        if seems_rolled_back:  # the agent's read may have been stale, and is up to an hour old
+            current = client.get_secret_value(SecretId=secret)
+            if order.has_revoked(current["VersionId"], current["CreatedDate"]):
+                return _rolled_back(user, order)
+        return _overdue(user, order, host.clock.now())
 
     def _wanted(self, name: str, mine: str, order: Order | None) -> Stored:
         """The version that is to be in force. What fits is believed for a while, what does not is looked up again."""
@@ -77,21 +132,41 @@ def unfinished(name: str, mine: str, order: Order | None, wanted: Stored, now: d
     `mine`: the version that this node works with. `wanted`: the ordered one until clients read it, from then on the
     current one.
     """
-    secret, command = name.replace("_", "-"), f"`rotate {name.replace('_', '-')}`"
-    is_late = (now - wanted.created_at).total_seconds() > BROKEN_OFF_SECONDS
+    secret = name.replace("_", "-")
     if order and not order.current_at:
-        return f"{secret}: the last rotation was interrupted. Resume it with {command}" if is_late else None
-    if mine != wanted.version:
-        if order and order.version == wanted.version:
-            return f"{secret}: a node has not applied the new value. Check its logs" if is_late else None
-        return (
-            f"{secret}: the current value was never applied to the cluster. Fix it with {command}" if is_late else None
-        )
-    if order and not order.retired_at:
-        due = parse_stamp(order.current_at) + timedelta(seconds=order.keep_seconds + OVERDUE_SECONDS)
-        if now > due:
-            return (
-                f"{secret}: clients still use the value replaced at {order.current_at}. Revoke it with {command} "
-                "--revoke"
-            )
-    return None
+        return _interrupted(secret, wanted.created_at, now)
+    if order and order.has_revoked(wanted.version, wanted.created_at):
+        return _rolled_back(secret, order)
+    if mine == wanted.version:
+        return _overdue(secret, order, now) if order else None
+
+    if (now - wanted.created_at).total_seconds() <= BROKEN_OFF_SECONDS:
+        return None
+    if order and order.version == wanted.version:
+        return f"{secret}: a node has not applied the new value. Check its logs"
+    if order and order.is_open:
+        return f"{secret}: the secret was edited or rolled back during a rotation. {_repair(secret, order)}"
+    return f"{secret}: the current value was never applied to the cluster. {_repair(secret, order)}"
+
+
+def _interrupted(secret: str, begun_at: datetime, now: datetime) -> str | None:
+    if (now - begun_at).total_seconds() <= BROKEN_OFF_SECONDS:
+        return None
+    return f"{secret}: the last rotation was interrupted. Resume it with `rotate {secret}`"
+
+
+def _rolled_back(secret: str, order: Order) -> str:
+    return f"{secret}: the secret was rolled back to a revoked value. {_repair(secret, order)}"
+
+
+def _repair(secret: str, order: Order | None) -> str:
+    first = f"`rotate {secret} --revoke`, and then " if order and order.is_open else ""
+    return f"Fix it with {first}`rotate {secret}`"
+
+
+def _overdue(secret: str, order: Order, now: datetime) -> str | None:
+    age = (now - parse_stamp(order.current_at)).total_seconds()
+    if order.retired_at or age <= order.keep_seconds + OVERDUE_SECONDS:
+        return None
+    what = f"clients still use the value replaced at {order.current_at}"
+    return f"{secret}: {what}. Revoke it with `rotate {secret} --revoke`"

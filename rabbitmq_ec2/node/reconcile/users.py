@@ -19,7 +19,7 @@ from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.cluster.errors import Rejected
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.node_table import Item
-from rabbitmq_ec2.cluster.rotation import QUIET_SECONDS, USERS, Order, other_name
+from rabbitmq_ec2.cluster.rotation import QUIET_SECONDS, USERS, Order, latest_creation, login_names, other_name
 from rabbitmq_ec2.cluster.user_secrets import UserOrders, read_current, secret_name
 from rabbitmq_ec2.node.credentials.logins import Login, fetch_login, parse_login
 from rabbitmq_ec2.node.credentials.users import connections_of, copy_user, delete_user
@@ -38,6 +38,7 @@ class _Secret(NamedTuple):
     state: object
     """The rotation and deployment as of which it was read."""
     read_at: float
+    is_rolled_back: bool
 
 
 class Users:
@@ -57,6 +58,7 @@ class Users:
         # Before the orders, so that a second login is never seen without the order that created it.
         self._found = {user["name"]: user for user in run.broker.get("users", list)}
         run.ledger.pending_versions = []
+        run.ledger.rolled_back = []
         self._secrets = {name: secret for name, secret in self._secrets.items() if name in run.declared.users}
         if not run.declared.users:
             return
@@ -70,8 +72,8 @@ class Users:
 
     def remove(self, run: Run) -> None:
         """Revoke the users and permissions that are no longer declared."""
-        declared = {login: user for name, user in run.declared.users.items() for login in _logins(name)}
-        own = {login for name in USERS for login in _logins(name)}
+        declared = {login: user for name, user in run.declared.users.items() for login in login_names(name)}
+        own = {login for name in USERS for login in login_names(name)}
         for login in sorted(self._found.keys() - own):
             if self._tag not in self._found[login]["tags"] and _key(login) not in run.ledger.owned:
                 continue
@@ -85,11 +87,13 @@ class Users:
         run.ledger.owned -= {key for key in run.ledger.owned if key.kind == "users" and key.name not in self._found}
 
     def _apply(self, run: Run, name: str, order: Order | None, stored: str | None) -> None:
-        for login in _logins(name):
+        for login in login_names(name):
             found = self._found.get(login)
             if found and _key(login) not in run.ledger.owned and not any(t.startswith(MANAGED) for t in found["tags"]):
                 raise Rejected(f"RabbitMQ has an undeclared user {login}; delete it or choose another name")
-        current, pending, *_ = self._secret(name, order, stored)
+        current, pending, *_, is_rolled_back = self._secret(name, order, stored)
+        if is_rolled_back:
+            run.ledger.rolled_back.append(name)
         self._hold(run, name, current.username, current)
         other = other_name(name, current.username)
         if pending and pending.username == other:
@@ -103,11 +107,20 @@ class Users:
                 self._orders.now_current(name, order)
         elif other in self._found and order and self._is_still_valid(run, other, order):
             self._hold(run, name, other, None)
-        else:
-            if other in self._found:
-                self._revoke(run, other)
-            if order and not order.retired_at:
-                self._orders.now_retired(name, order)
+        elif other in self._found or (order and not (order.retired_at and order.kept)):
+            del self._secrets[name]  # it may have been rolled back to the other login since it was read
+            if self._secret(name, order, stored).current == current:
+                self._keep_only(run, name, current, order)
+
+    def _keep_only(self, run: Run, name: str, current: Login, order: Order | None) -> None:
+        other = other_name(name, current.username)
+        if other in self._found:
+            self._revoke(run, other)
+
+        if order:
+            secret = secret_name(self._host.cluster.name, name)
+            through = latest_creation(self._host.aws.secretsmanager, secret, order, current.version)
+            self._orders.now_retired(name, order, current.version, through)
 
     def _secret(self, name: str, order: Order | None, stored: str | None) -> _Secret:
         known, now = self._secrets.get(name), self._host.clock.monotonic()
@@ -116,10 +129,11 @@ class Users:
             return known
         client, secret = self._host.aws.secretsmanager, secret_name(self._host.cluster.name, name)
         current = parse_login(read_current(client, secret, order, self._host.clock, stored), secret)
-        if current.username not in _logins(name):
-            raise Rejected(f"the username in {secret} must be {' or '.join(_logins(name))}")
+        if current.username not in login_names(name):
+            raise Rejected(f"the username in {secret} must be {' or '.join(login_names(name))}")
         pending = fetch_login(client, secret, order.version) if order and not order.current_at else None
-        self._secrets[name] = _Secret(current, pending, (order, stored), now)
+        is_rolled_back = bool(order and order.kept) and fetch_login(client, secret).version != current.version
+        self._secrets[name] = _Secret(current, pending, (order, stored), now, is_rolled_back)
         return self._secrets[name]
 
     def _hold(self, run: Run, name: str, login: str, secret: Login | None) -> None:
@@ -153,10 +167,6 @@ class Users:
         delete_user(run.broker, login)
         del self._found[login]
         log.info("user %s: revoked", login)
-
-
-def _logins(name: str) -> tuple[str, str]:
-    return name, other_name(name, name)
 
 
 def _key(login: str) -> Key:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
+
 from rabbitmq_ec2.cluster.clock import Steady
 from rabbitmq_ec2.cluster.errors import Refusal, Unreachable
 from rabbitmq_ec2.node.credentials.handshake import refusal
@@ -12,6 +15,7 @@ from rabbitmq_ec2.node.steps import rebuild
 from rabbitmq_ec2.node.steps.attempt import Attempt
 from rabbitmq_ec2.node.steps.data_version import record_version
 from rabbitmq_ec2.node.steps.feature_flags import repair_feature_flags, save_feature_flags
+from rabbitmq_ec2.node.steps.own_users import missing_logins
 from rabbitmq_ec2.node.steps.rabbitmq_files import write_configuration, write_definitions
 from rabbitmq_ec2.node.steps.storage import has_no_broker_data
 from rabbitmq_ec2.node.steps.unsynced_files import remove_unwritten
@@ -35,7 +39,10 @@ def rabbitmq(boot: Attempt) -> None:
     """Waits for this node's HTTP API. Only a new broker waits for other nodes. Raises NotYet after LIMIT_SECONDS."""
     host = boot.host
     owner = account("rabbitmq")
-    changed = write_configuration(host, boot.secrets, owner, boot.plugin.name if boot.has_plugin else None)
+    # An existing cluster has its users, and may revoke one while this broker starts.
+    is_new_cluster = has_no_broker_data(host) and not boot.rebuild
+    secrets = boot.secrets if is_new_cluster else replace(boot.secrets, users={})
+    changed = write_configuration(host, secrets, owner, boot.plugin.name if boot.has_plugin else None)
     boot.certificates.for_rabbitmq(Account(0, owner.gid))
     if changed and host.services.state(RABBITMQ) == "active":
         boot.report.note(
@@ -59,6 +66,8 @@ def rabbitmq(boot: Attempt) -> None:
     host.services.start(RABBITMQ)
     boot.wait_for("RabbitMQ", _Start(boot).missing, limit=LIMIT_SECONDS, interval=0.5, state="booting")
     write_definitions(host, {}, account("rabbitmq"))
+    missing = partial(missing_logins, host, boot.secrets.users)
+    boot.wait_for("the logins", missing, limit=LIMIT_SECONDS, interval=1, state="booting")
     if boot.rebuild:
         rebuild.demand_company(host)
     if boot.has_plugin:

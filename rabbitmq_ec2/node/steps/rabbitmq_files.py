@@ -62,7 +62,7 @@ def write_configuration(host: Host, secrets: Secrets, account: Account, delayed_
 def write_definitions(host: Host, users: Mapping[str, Login], account: Account) -> bool:
     """`definitions.json`, which the broker imports at every start. Returns whether it changed.
 
-    It holds the users for the start of a boot only. A broker that is restarted much later would bring back passwords
+    It holds the users for a new cluster's first start only. A broker that starts later would bring back passwords
     that have been replaced since.
     """
     content = definitions.render(users)

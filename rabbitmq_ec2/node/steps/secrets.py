@@ -13,9 +13,9 @@ def secrets(boot: Attempt) -> None:
     client, arns, orders = host.aws.secretsmanager, host.instance.secrets, Orders(host.table, host.clock)
     versions = {}
     for name, order in orders.read().items():
-        if order.current_at:
+        if order.current_at or name not in SHARED_KEYS:
             versions[name] = orders.current_value(client, name, arns[name])["VersionId"]
-        elif name in SHARED_KEYS:  # mid-rotation, the other nodes may already use a key that is not current yet
+        else:  # mid-rotation, the other nodes may already use a key that is not current yet
             versions[name] = order.version
     boot.secrets = logins.fetch(client, arns, versions)
     boot.certificates = host.certificates()

@@ -10,16 +10,15 @@ The item `secrets/<node>` reports the versions that this node uses.
 
 from __future__ import annotations
 
-from rabbitmq_ec2.cluster import loopback
-from rabbitmq_ec2.cluster.broker import PORT
+from rabbitmq_ec2.cluster.aws import AwsError
 from rabbitmq_ec2.cluster.commands import must
 from rabbitmq_ec2.cluster.consul import encoded, gossip_config
-from rabbitmq_ec2.cluster.errors import NotYet
+from rabbitmq_ec2.cluster.errors import NotYet, Refusal
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.rotation import ORDERS, USERS, Order, Orders, other_name
 from rabbitmq_ec2.node.credentials import logins
 from rabbitmq_ec2.node.credentials.logins import Login
-from rabbitmq_ec2.node.credentials.users import copy_user
+from rabbitmq_ec2.node.credentials.users import ROTATED, copy_user, has_user, works
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.files import Account, account, write
 
@@ -42,16 +41,23 @@ class AcceptSecrets:
         host = self._host
         if not logins.versions(host.paths):
             return  # the first boot reads the secrets itself
-        try:
-            for name, order in self._orders.read().items():
-                if order.version not in (logins.versions(host.paths).get(name), self._done.get(name)):
-                    self._accept(name, order)
-                    self._done[name] = order.version
-        finally:
-            versions = logins.versions(host.paths)
-            if versions != self._told:
-                host.table.put(f"{ORDERS}/{host.node}", versions)
-                self._told = versions
+
+        errors: list[Exception] = []
+        for name, order in self._orders.read().items():
+            if order.version in (logins.versions(host.paths).get(name), self._done.get(name)):
+                continue
+            try:
+                self._accept(name, order)
+                self._done[name] = order.version
+            except (NotYet, Refusal, OSError, *AwsError) as error:  # one secret must not hold up another's rotation
+                errors.append(error)
+
+        versions = logins.versions(host.paths)
+        if versions != self._told:
+            host.table.put(f"{ORDERS}/{host.node}", versions)
+            self._told = versions
+        if errors:
+            raise errors[0]
 
     def _accept(self, name: str, order: Order) -> None:
         """Apply an order. A node that missed a rotation takes the current version, which may be a newer one."""
@@ -77,14 +83,12 @@ class AcceptSecrets:
 
     def _accept_login(self, user: str, login: Login, *, is_new: bool) -> None:
         if is_new:  # a version becomes current only after a node has done this
-            copy_user(self._host.broker("administrator"), other_name(user, login.username), login)
+            broker = self._host.broker("administrator")
+            replaced = other_name(user, login.username)
+            # An edited secret can name a login that RabbitMQ does not have.
+            source = replaced if has_user(broker, replaced) else logins.stored(self._host.paths, user).username
+            copy_user(broker, source, login, ROTATED)
         if not works(login):
             raise NotYet(f"RabbitMQ refuses the new login of {login.username}")
         logins.store(self._host.paths, {user: login})
         log.info("%s: RabbitMQ accepts version %s, user %s", user, login.version, login.username)
-
-
-def works(login: Login) -> bool:
-    """Whether RabbitMQ accepts the login."""
-    answer = loopback.request("GET", "/api/whoami", port=PORT, login=(login.username, login.password))
-    return answer.status == 200

@@ -3,42 +3,74 @@
 A previous login is deleted after its grace period, once no client has been connected with it for a while: a client that
 has just lost its connection reconnects with the login that it knows. `--revoke` deletes it at once. Consul's previous
 gossip key is removed when every node has the new one. An old Erlang cookie needs no removal.
+
+Outside a rotation, a user has one login. A second one is deleted whenever it appears, if the cluster created it.
 """
 
 from __future__ import annotations
 
-from datetime import timedelta
-
+from rabbitmq_ec2.cluster.aws import AwsError
 from rabbitmq_ec2.cluster.clock import Steady, parse_stamp
 from rabbitmq_ec2.cluster.consul import encoded
+from rabbitmq_ec2.cluster.errors import NotYet, Refusal, Unreachable
 from rabbitmq_ec2.cluster.journal import log
-from rabbitmq_ec2.cluster.rotation import ORDERS, QUIET_SECONDS, USERS, Order, Orders, other_name
+from rabbitmq_ec2.cluster.rotation import (
+    ORDERS,
+    QUIET_SECONDS,
+    SHARED_KEYS,
+    USERS,
+    Order,
+    Orders,
+    latest_creation,
+    other_name,
+)
 from rabbitmq_ec2.node.credentials import logins
-from rabbitmq_ec2.node.credentials.users import connections_of, delete_user, has_user
+from rabbitmq_ec2.node.credentials.leftover_logins import LeftoverLogins
+from rabbitmq_ec2.node.credentials.logins import Login
+from rabbitmq_ec2.node.credentials.users import connections_of, delete_user, has_user, works
 from rabbitmq_ec2.node.host import Host
-from rabbitmq_ec2.node.tasks.accept_secrets import works
 
 
 class RetireSecrets:
-    """The first running node by name acts. Without an open rotation, a run only reads one item."""
+    """The first running node by name acts. While there is nothing to revoke, it reads no secret."""
 
     def __init__(self, host: Host) -> None:
         self._host, self._orders = host, Orders(host.table, host.clock)
-        self._quiet: dict[str, Steady] = {}
+        self._quiet: dict[tuple[str, str], Steady] = {}
+        self._leftovers = LeftoverLogins(host)
 
     def __call__(self) -> None:
-        is_open = {name: order for name, order in self._orders.read().items() if not order.retired_at}
-        if not is_open or not self._is_first():
-            return
-        for name, order in is_open.items():
-            version = self._current_version(name)
-            if order.version != version:
-                continue  # the rotation is in progress, or waits to be resumed
-            if not order.current_at:  # the rotation was interrupted before it recorded this
+        orders = self._orders.read()
+        try:
+            if not self._is_first():
+                return
+        except Unreachable:
+            if all(order.retired_at for order in orders.values()):
+                return  # nothing waits for this task, and others report a broker that does not answer
+            raise
+
+        errors: list[Exception] = []
+        for name in (*SHARED_KEYS, *reversed(USERS)):
+            try:
+                self._advance(name, orders.get(name))
+            except (NotYet, Refusal, *AwsError) as error:  # one secret must not hold up another's revocation
+                errors.append(error)
+        if errors:
+            raise errors[0]
+
+    def _advance(self, name: str, order: Order | None) -> None:
+        if order is None or order.retired_at:
+            if name in USERS:
+                self._leftovers.revoke(name, order)
+                self._complete_record(name, order)
+        elif not order.current_at:
+            if order.version == self._current_version(name):  # the rotation was interrupted before it recorded this
                 self._orders.now_current(name, order)
-            elif self._retire(name, order):
-                log.info("%s: revoked the value that version %s replaced", name, version)
-                self._orders.now_retired(name, order)
+        elif name in USERS:
+            self._retire_login(name, order)
+        elif name != "consul_gossip_key" or self._retire_gossip_key(order):
+            log.info("%s: revoked the value that version %s replaced", name, order.version)
+            self._orders.now_retired(name, order)
 
     def _is_first(self) -> bool:
         running = self._host.broker("administrator").running_nodes()
@@ -48,32 +80,53 @@ class RetireSecrets:
         client, arn = self._host.aws.secretsmanager, self._host.instance.secrets[name]
         return client.get_secret_value(SecretId=arn)["VersionId"]
 
-    def _retire(self, name: str, order: Order) -> bool:
-        """Revoke the previous value if that is due. Returns whether it is revoked."""
-        if name in USERS:
-            return self._retire_login(name, order)
-        return name != "consul_gossip_key" or self._retire_gossip_key(order)
-
-    def _retire_login(self, user: str, order: Order) -> bool:
+    def _retire_login(self, user: str, order: Order) -> None:
         host = self._host
-        due = parse_stamp(order.current_at) + timedelta(seconds=order.keep_seconds)
-        if not order.revoked and host.clock.now() < due:
-            return False
-        login = logins.fetch_login(host.aws.secretsmanager, host.instance.secrets[user], order.version)
-        former, broker = other_name(user, login.username), host.broker("administrator")
-        if not has_user(broker, former):
-            return True
-        quiet = self._quiet.setdefault(order.version, Steady(host.clock, min(order.keep_seconds, QUIET_SECONDS)))
-        if not works(login) or not (order.revoked or quiet.note(not connections_of(broker, former))):
-            return False
-        delete_user(broker, former)
-        return True
+        age = (host.clock.now() - parse_stamp(order.current_at)).total_seconds()
+        if not order.revoked and age < order.keep_seconds:
+            return
+
+        kept = self._working_login(user, order)
+        former = other_name(user, kept.username)
+        broker = host.broker("administrator")
+        if has_user(broker, former):
+            quiet = Steady(host.clock, min(order.keep_seconds, QUIET_SECONDS))
+            quiet = self._quiet.setdefault((order.version, former), quiet)
+            if not (order.revoked or quiet.note(not connections_of(broker, former))):
+                return
+            logins.store(host.paths, {user: kept})  # after a rollback, the agent itself uses the other login
+            delete_user(broker, former)
+            log.info("%s: revoked the login %s", user, former)
+
+        self._record(user, order, kept.version)
+
+    def _working_login(self, user: str, order: Order) -> Login:
+        host = self._host
+        for login in logins.candidates(host.aws.secretsmanager, host.instance.secrets[user], order, host.clock):
+            if works(login):
+                return login
+
+        if works(login := logins.stored(host.paths, user)):  # an earlier edit, which a boot has applied
+            return login
+        raise NotYet(f"RabbitMQ refuses every known login of {user}, so none is revoked")
+
+    def _complete_record(self, user: str, order: Order | None) -> None:
+        """An agent before release 0.10 did not record which version its revocation left."""
+        if order is None or order.kept or logins.stored(self._host.paths, user).version != order.version:
+            return
+        if self._current_version(user) == order.version:
+            self._record(user, order, order.version)
+
+    def _record(self, user: str, order: Order, kept: str) -> None:
+        through = latest_creation(self._host.aws.secretsmanager, self._host.instance.secrets[user], order, kept)
+        self._orders.now_retired(user, order, kept, through)
 
     def _retire_gossip_key(self, order: Order) -> bool:
-        host = self._host
-        for node in host.cluster.node_names:
-            if (host.table.get(f"{ORDERS}/{node}") or {}).get("consul_gossip_key") != order.version:
-                return False
-        key = logins.fetch_key(host.aws.secretsmanager, host.instance.secrets["consul_gossip_key"], order.version)
+        """Nodes that all booted after the secret had changed again use that version instead of the ordered one."""
+        host, name = self._host, "consul_gossip_key"
+        in_use = {(host.table.get(f"{ORDERS}/{node}") or {}).get(name) for node in host.cluster.node_names}
+        if in_use not in ({order.version}, {self._current_version(name)}):
+            return False
+        key = logins.fetch_key(host.aws.secretsmanager, host.instance.secrets[name], in_use.pop())
         host.consul.retire_other_keys(encoded(key.value))
         return True

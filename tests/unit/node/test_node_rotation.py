@@ -36,7 +36,7 @@ class RabbitUsers:
         self.connected: list[str] = []
         self.takes_passwords = self.takes_rights = True
         world.loopback.answers["GET /api/whoami"] = lambda _: Answer(200 if self._is_known() else 401, {})
-        for name in ("administrator", "administrator-2"):
+        for name in ("administrator", "administrator-2", "monitoring", "monitoring-2"):
             self._serve(name)
 
     def _serve(self, name: str) -> None:
@@ -108,6 +108,7 @@ def current(world: World) -> Login:
 
 
 def rotate(world: World, name: str = "administrator", keep: float = 0) -> str:
+    world.secrets.changed = world.clock.now()
     found = rotation(world, name)
     version = found.begin()
     found.create(version)

@@ -1,0 +1,79 @@
+"""Revokes a second login of `administrator` or `monitoring` that no rotation accounts for.
+
+Imported definitions, the boot of a node before release 0.10, and adopted data can each bring one. The name proves
+nothing, so whatever is not recognized here stays, and `status` names it.
+"""
+
+from __future__ import annotations
+
+from rabbitmq_ec2.cluster.broker import Broker, quoted
+from rabbitmq_ec2.cluster.clock import Steady
+from rabbitmq_ec2.cluster.journal import log
+from rabbitmq_ec2.cluster.limits import PROBE_VHOST
+from rabbitmq_ec2.cluster.rotation import USERS, Order, Orders, login_names, other_name, staged_value, version_value
+from rabbitmq_ec2.node.credentials.logins import parse_login
+from rabbitmq_ec2.node.credentials.users import ROTATED, connections_of, delete_user, has_user, works
+from rabbitmq_ec2.node.host import Host
+
+UNUSED_SECONDS = 120.0
+"""How long a deleted secret's login must have no connection. That outlasts a client's reconnection during a roll."""
+
+
+def has_both_logins(broker: Broker, user: str) -> bool:
+    return all(has_user(broker, name) for name in login_names(user))
+
+
+class LeftoverLogins:
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._orders = Orders(host.table, host.clock)
+        self._unused = {user: Steady(host.clock, UNUSED_SECONDS) for user in USERS}
+
+    def revoke(self, user: str, order: Order | None) -> None:
+        """`order` is the user's last one, which has ended."""
+        broker = self._host.broker("administrator")
+        if not has_both_logins(broker, user):
+            self._unused[user].note(False)
+            return
+
+        client, arn = self._host.aws.secretsmanager, self._host.instance.secrets[user]
+        current = parse_login(self._orders.current_value(client, user, arn), arn)
+        if current.username not in login_names(user):
+            return
+        leftover = other_name(user, current.username)
+
+        kept = version_value(client, arn, order.kept or order.version) if order else None
+        if kept:
+            table_agrees = parse_login(kept, arn).username == current.username
+            is_due = table_agrees and (_is_tagged(broker, leftover) or self._has_previous_hash(broker, arn, leftover))
+        else:  # this secret was never rotated, so the login can only be that of a deleted one
+            predates_secret = self._host.instance.adopted or order is not None
+            is_ours = _is_tagged(broker, leftover) or (predates_secret and _is_copy(broker, leftover, user))
+            is_due = self._unused[user].note(is_ours and not connections_of(broker, leftover))
+
+        # The order is read again last, because a new rotation creates a login of this very name.
+        if is_due and works(current) and self._orders.read().get(user) == order:
+            delete_user(broker, leftover)
+            log.warning("%s: revoked the login %s, which its secret does not name", user, leftover)
+
+    def _has_previous_hash(self, broker: Broker, arn: str, name: str) -> bool:
+        """The salt comes from the secret's version, so only a node can have computed this hash."""
+        previous = staged_value(self._host.aws.secretsmanager, arn, "AWSPREVIOUS")
+        found = broker.get(f"users/{quoted(name)}", dict)["password_hash"]
+        return previous is not None and parse_login(previous, arn).password_hash == found
+
+
+def _is_tagged(broker: Broker, name: str) -> bool:
+    return ROTATED in broker.get(f"users/{quoted(name)}", dict)["tags"]
+
+
+def _is_copy(broker: Broker, name: str, user: str) -> bool:
+    """Whether it has exactly what a rotation before release 0.10 copied from the user's first login."""
+
+    def access(login: str) -> tuple[object, ...]:
+        tags = broker.get(f"users/{quoted(login)}", dict)["tags"]
+        permissions = broker.get(f"users/{quoted(login)}/permissions", list)
+        in_default = [(one["configure"], one["write"], one["read"]) for one in permissions if one["vhost"] == "/"]
+        return tags, in_default, broker.has(f"permissions/{PROBE_VHOST}/{quoted(login)}")
+
+    return name != user and access(name) == access(user)

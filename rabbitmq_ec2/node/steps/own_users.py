@@ -1,0 +1,64 @@
+"""Gives a running broker the logins of `administrator` and `monitoring`, if it refuses them.
+
+That is so with adopted data, or after somebody has changed a secret or a user. A start can take minutes, so the logins
+that the boot read before it may have been revoked since.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from rabbitmq_ec2.cluster import loopback
+from rabbitmq_ec2.cluster.broker import PORT
+from rabbitmq_ec2.cluster.commands import must
+from rabbitmq_ec2.cluster.errors import NotYet
+from rabbitmq_ec2.cluster.journal import log
+from rabbitmq_ec2.cluster.rotation import Orders
+from rabbitmq_ec2.node.credentials import logins
+from rabbitmq_ec2.node.credentials.logins import Login
+from rabbitmq_ec2.node.host import Host
+from rabbitmq_ec2.node.machine.files import Account, account, write
+from rabbitmq_ec2.node.steps import definitions
+
+IMPORT_LIMIT_SECONDS = 60.0
+
+
+def missing_logins(host: Host, read_earlier: Mapping[str, Login]) -> str | None:
+    """None once RabbitMQ accepts both logins. Imports one that it refuses."""
+    try:
+        for user, login in read_earlier.items():
+            if _is_refused(login):
+                _require(host, user)
+    except NotYet as error:
+        return str(error)
+    return None
+
+
+def _require(host: Host, user: str) -> None:
+    login = _in_force(host, user)
+    if not _is_refused(login):
+        logins.store(host.paths, {user: login})
+        return
+
+    if _in_force(host, user) == login:  # else a rotation has just revoked it
+        _import(host, user, login)
+    raise NotYet(f"RabbitMQ refuses the login of {login.username}")
+
+
+def _in_force(host: Host, user: str) -> Login:
+    arn = host.instance.secrets[user]
+    return logins.parse_login(Orders(host.table, host.clock).current_value(host.aws.secretsmanager, user, arn), arn)
+
+
+def _is_refused(login: Login) -> bool:
+    return loopback.request("GET", "/api/whoami", port=PORT, login=(login.username, login.password)).status == 401
+
+
+def _import(host: Host, user: str, login: Login) -> None:
+    file = host.paths.rabbitmq_etc / "login.json"
+    write(file, definitions.render({user: login}), mode=0o640, owner=Account(0, account("rabbitmq").gid))
+    try:
+        must(host.run, ["rabbitmqctl", "import_definitions", str(file)], limit=IMPORT_LIMIT_SECONDS)
+    finally:
+        file.unlink()
+    log.info("%s: imported version %s, user %s", user, login.version, login.username)
