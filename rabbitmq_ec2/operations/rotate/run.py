@@ -1,18 +1,33 @@
 """New passwords, Erlang cookie and gossip key for a running cluster. The nodes' agents do what has to be done there."""
 
 import difflib
+import json
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
+from botocore.exceptions import ClientError
+
 from rabbitmq_ec2.cluster.clock import Clock
-from rabbitmq_ec2.cluster.rotation import SHARED_KEYS, USERS, Order, Orders, Rotation, StillValid
+from rabbitmq_ec2.cluster.rotation import (
+    PROPAGATION,
+    SHARED_KEYS,
+    USERS,
+    Order,
+    Orders,
+    Rotation,
+    StillValid,
+    staged_value,
+    version_value,
+)
 from rabbitmq_ec2.cluster.user_secrets import UserOrders, UserRotation, secret_name
-from rabbitmq_ec2.operations.clients.deployment import Deployment
+from rabbitmq_ec2.operations.clients.deployment import Credentials, Deployment
 from rabbitmq_ec2.operations.clients.retries import poll
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.maintenance.replace import OF_ROTATIONS, Say, objections
+from rabbitmq_ec2.operations.rotate.resume import RunOfAll
 from rabbitmq_ec2.operations.status.survey import survey
 
 SECRETS = tuple(name.replace("_", "-") for name in (*SHARED_KEYS, *reversed(USERS)))
@@ -32,7 +47,12 @@ class Plan:
     @property
     def is_waiting(self) -> bool:
         """Whether what the last rotation replaced is valid yet: there must be no third value."""
-        return self.last is not None and bool(self.last.current_at) and not self.last.retired_at
+        return self.last is not None and self.last.is_open
+
+    @property
+    def version(self) -> str:
+        """The version that the last rotation made current; empty if it has not."""
+        return self.last.version if self.last and self.last.current_at else ""
 
     def __str__(self) -> str:
         if self.last is None:
@@ -64,6 +84,10 @@ class Rotations:
         self._table = NodeTable(deployment)
         self._orders = Orders(self._table, Clock())
 
+    def run_of_all(self) -> RunOfAll:
+        """The record that lets `rotate all` resume."""
+        return RunOfAll(self._table, Clock())
+
     def application_users(self) -> list[str]:
         """The deployed ones."""
         declared = self._deployment.declarations()
@@ -73,14 +97,49 @@ class Rotations:
         """What would be done."""
         return Plan(name, self._orders_of(name).read().get(_key(name)))
 
+    def settled_plan(self, name: str) -> Plan:
+        """The plan, after recording the last step of a rotation that was interrupted in it."""
+        plan = self.plan(name)
+        if plan.last is None or plan.version:
+            return plan
+
+        with suppress(ClientError):  # rotating it reports an unreadable secret
+            self._rotation(name).settle()
+        return self.plan(name)
+
+    def login(self, name: str) -> Credentials:
+        """A user's login in force. Raises OperationError if its secret is malformed."""
+        value = self._orders_of(name).current_value(self._deployment.aws.secrets, name, self._secret_id(name))
+        if found := _login(value.get("SecretString", "")):
+            return found
+        raise OperationError(
+            f"the secret {self._secret_id(name)} is not JSON with a username and a password",
+            "Move its label AWSCURRENT back to the version that has AWSPREVIOUS, and run the command again.",
+        )
+
+    def known_logins(self, name: str) -> set[Credentials]:
+        """Those of a user's versions that have a label, or that its last rotation names."""
+        client, secret, order = self._deployment.aws.secrets, self._secret_id(name), self.plan(name).last
+        values = [staged_value(client, secret, stage) for stage in ("AWSCURRENT", "AWSPREVIOUS", "AWSPENDING")]
+        if order:
+            values += [version_value(client, secret, version) for version in {order.version, order.kept} - {""}]
+        return {login for value in values if value and (login := _login(value.get("SecretString", "")))}
+
+    def command(self, name: str, *flags: str) -> str:
+        """A command line for a remedy."""
+        words = ("rabbitmq-ec2", "rotate", name, "--env", self._deployment.environment.name, "--yes", *flags)
+        return f"`{' '.join(words)}`"
+
     def rotate(self, name: str, *, keep_seconds: float) -> None:
         """Give a secret a new value, and wait until the cluster works with it. Can be broken off and repeated.
 
         Raises OperationError if the nodes do not take it: then clients go on with the old value.
         """
         rotation, nodes = self._rotation(name), [node.name for node in self._deployment.environment.nodes]
-        if _key(name) in SHARED_KEYS:
+        if is_shared_key(name):
             self._require_healthy(name)
+        else:
+            self.login(name)
         try:
             version = rotation.begin()
             rotation.create(version)
@@ -90,7 +149,8 @@ class Rotations:
         except StillValid as error:
             raise OperationError(
                 f"cannot rotate {name}: {error}",
-                "Wait until clients use the new value, or revoke the old one with --revoke.",
+                f"Wait until clients use the new value, or disconnect them with {self.command(name, '--revoke')}. "
+                "Then rotate again. After a leak, use --leaked instead.",
                 ExitCode.REFUSED,
             ) from error
         self._say(f"{name}: the new value is applied and current")
@@ -102,6 +162,20 @@ class Rotations:
         """
         self._until(f"{name}: the old value", lambda: self._request_revocation(name))
         self._say(f"{name}: the old value is revoked")
+
+    def await_rollback(self, name: str) -> None:
+        """Just after a rotation, the agents take a rollback for a stale read, and would revoke the secret's login."""
+        client, secret = self._deployment.aws.secrets, self._secret_id(name)
+
+        def ambiguity() -> str | None:
+            current, order = client.get_secret_value(SecretId=secret), self.plan(name).last
+            in_force = self._orders_of(name).current_value(client, _key(name), secret)
+            is_revoked = order and order.has_revoked(current["VersionId"], current["CreatedDate"])
+            if is_revoked or current["VersionId"] == in_force["VersionId"]:
+                return None
+            return "Secrets Manager returns the previous value; waiting up to 5 minutes in case that is a rollback"
+
+        self._until(name, ambiguity, LIMIT_SECONDS + PROPAGATION.total_seconds())
 
     def _request_revocation(self, name: str) -> str | None:
         """Repeated on each poll: an agent of an earlier release may overwrite the request."""
@@ -121,11 +195,14 @@ class Rotations:
     def _orders_of(self, name: str) -> Orders:
         return self._orders if name in SECRETS else UserOrders(self._table, Clock())
 
+    def _secret_id(self, name: str) -> str:
+        cluster = self._deployment.environment.cluster_name
+        return f"{cluster}/{name}" if name in SECRETS else secret_name(cluster, name)
+
     def _rotation(self, name: str) -> Rotation:
+        secret = self._secret_id(name)
         if name not in SECRETS:
-            secret = secret_name(self._deployment.environment.cluster_name, name)
             return UserRotation(self._deployment.aws.secrets, self._table, Clock(), name=name, secret_id=secret)
-        secret = f"{self._deployment.environment.cluster_name}/{name}"
         return Rotation(self._deployment.aws.secrets, self._orders, self._table, name=_key(name), secret_id=secret)
 
     def _require_healthy(self, name: str) -> None:
@@ -137,19 +214,32 @@ class Rotations:
                 ExitCode.REFUSED,
             )
 
-    def _until(self, what: str, missing: Callable[[], str | None]) -> None:
-        deadline, said = time.monotonic() + LIMIT_SECONDS, ""
+    def _until(self, what: str, missing: Callable[[], str | None], limit: float = LIMIT_SECONDS) -> None:
+        deadline, said = time.monotonic() + limit, ""
         while reason := poll(missing):
             if time.monotonic() > deadline:
                 raise OperationError(
-                    f"{what}: {reason}, after {LIMIT_SECONDS:.0f} s",
-                    "Check `journalctl -t rabbitmq-node` on the nodes, then rerun the command to resume.",
+                    f"{what}: {reason}, after {limit:.0f} s",
+                    "Check `journalctl -t rabbitmq-node` on the nodes, then rerun the command to resume. "
+                    "If it shows HTTP 401 or 404, see docs/runbook.md#locked-out-administrator.",
                     ExitCode.NOT_READY,
                 )
             if reason != said:
                 self._say(f"{what}: {reason}")
                 said = reason
             time.sleep(1)
+
+
+def is_shared_key(name: str) -> bool:
+    return name in SECRETS and _key(name) in SHARED_KEYS
+
+
+def _login(text: str) -> Credentials | None:
+    try:
+        document = json.loads(text)
+        return Credentials(str(document["username"]), str(document["password"]))
+    except (ValueError, KeyError, TypeError):
+        return None
 
 
 def _key(name: str) -> str:

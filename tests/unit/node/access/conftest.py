@@ -1,0 +1,8 @@
+import pytest
+
+from tests.unit.node.access.used_cluster import UsedCluster
+
+
+@pytest.fixture
+def cluster(world, monkeypatch, tmp_path_factory):
+    return UsedCluster(world, monkeypatch, tmp_path_factory.mktemp("booting"))
