@@ -15,7 +15,14 @@ from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.logs import begin
-from rabbitmq_ec2.operations.maintenance.rebuild import MANUAL, loss_lines, lost_queues, not_begun, restore_commands
+from rabbitmq_ec2.operations.maintenance.rebuild import (
+    MANUAL,
+    loss_lines,
+    lost_queues,
+    not_begun,
+    restore_commands,
+    wait_until_out_of_service,
+)
 from rabbitmq_ec2.operations.maintenance.repair import (
     break_lock,
     look_at_lock,
@@ -136,8 +143,13 @@ def node_rebuild(node: NodeName, env: Env = "local", yes: Yes = False, as_json: 
     record = seen.ownership[found.name]
     say = progress_to(as_json)
 
-    # A second request would discard what the first has copied so far.
     failed_volume = volume_error(seen, found)
+    if failed_volume:
+        wait_until_out_of_service(deployment, found, say)
+        seen = survey(deployment)
+        failed_volume = volume_error(seen, found)
+
+    # A second request would discard what the first has copied so far.
     is_stuck = found.has_failed or found.crash_loop or failed_volume
     running = record.rebuild if record.is_rebuilding and not is_stuck else None
     if running:

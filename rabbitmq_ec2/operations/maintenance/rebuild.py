@@ -1,6 +1,7 @@
 """What a rebuild deletes, how to bring that back, and why a requested one has not begun."""
 
 import shlex
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -9,12 +10,18 @@ from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.ownership import Ownership
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Deployment
-from rabbitmq_ec2.operations.clients.nodes import Node
+from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.maintenance.replace import Say, find
 from rabbitmq_ec2.operations.status.survey import Survey
 
 MANUAL = "docs/operations.md#rebuild-a-node"
+
+OUT_OF_SERVICE_SECONDS = 120.0
+"""The agent closes the ports 20 s after the storage fails, and the health checks then have to fail."""
+
+POLL_SECONDS = 2.0
 
 
 @dataclass(frozen=True, order=True)
@@ -23,6 +30,17 @@ class LostQueue:
 
     vhost: str
     name: str
+
+
+def wait_until_out_of_service(deployment: Deployment, node: Node, say: Say) -> None:
+    """A node whose volume has just failed still gets management requests, and refuses their logins."""
+    if "healthy" in node.target_health.values():
+        say(f"waiting up to {OUT_OF_SERVICE_SECONDS:.0f} s for the load balancers to stop using {node.name}")
+
+    deadline = time.monotonic() + OUT_OF_SERVICE_SECONDS
+    while "healthy" in node.target_health.values() and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+        node = find(read_nodes(deployment), node.name)
 
 
 def lost_queues(deployment: Deployment, node: Node) -> list[LostQueue]:

@@ -185,6 +185,9 @@ def test_a_change_to_efs_is_refused_with_nothing_touched(project: Checkouts) -> 
     assert lab.deployment.aws.efs.describe_file_systems()["FileSystems"] == []
 
 
+@pytest.mark.expects_crash(process=r"\b(ra|rabbit)_", reason=r"\beio\b|premature_eof|Input/output error", loops=True)
+@pytest.mark.expects_crash(process=r"\bra_\w*sup\b", reason="reason: (shutdown$|reached_max_restart)", loops=True)
+@pytest.mark.expects_crash(process="cowboy_stream_h", reason=r"\{error,noproc\} in function rabbit_db_")
 def test_a_failed_volume_is_replaced_as_the_manual_says(project: Checkouts) -> None:
     """Needs the AWS CLI on the PATH."""
     lab = project.lab()

@@ -279,7 +279,14 @@ def test_the_wait_ends_once_a_request_has_expired(cluster):
 
 
 @pytest.mark.parametrize(("storage", "code"), [("EBS", ExitCode.OK), ("EFS", ExitCode.REFUSED)])
-def test_a_failed_volume_permits_the_request_while_the_broker_still_runs(cluster, storage, code):
+def test_a_failed_volume_permits_the_request_while_the_broker_still_runs(cluster, monkeypatch, storage, code):
+    def leave_the_load_balancers(_):
+        cluster.seen["broker"] = broker()
+        return [node(0, target_health={"management": "unhealthy"})]
+
+    monkeypatch.setattr(rebuild, "read_nodes", leave_the_load_balancers)
+    monkeypatch.setattr(rebuild, "POLL_SECONDS", 0)
+    cluster.seen["broker"] = None if storage == "EBS" else broker()
     cluster.seen["health"] = {"mq-a": health(0, storage=storage, write_error="Input/output error")}
     done = run("node", "rebuild", "mq-a", "--yes")
     assert done.exit_code == code
