@@ -3,7 +3,8 @@
     python -m benchmarks.dead_letters [--letters 10000 --letters 100000 --letters 1000000] [--tool library]
 
 It starts one broker with the plugin, so it needs root but no deployed lab. Work is counted in the reductions of the
-queue's Erlang process. If the work is linear, its ratio stays near 1.
+queue's Erlang process. That includes RabbitMQ's periodic statistics, which visit every held letter. With
+--without-ticks, only the command's work counts, and its ratio stays near 1 if it is linear.
 """
 
 import argparse
@@ -16,7 +17,15 @@ from benchmarks.progress import say
 from messaging.sweep import Act
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER
 from tests.lab.apart.brokers import Brokers, broker_image, plain_brokers
-from tests.lab.apart.combinations.letter_tools import TOOLS, Tool, await_ready, make_letters, queue_work, ready
+from tests.lab.apart.combinations.letter_tools import (
+    TOOLS,
+    Tool,
+    await_ready,
+    declare_without_ticks,
+    make_letters,
+    queue_work,
+    ready,
+)
 
 REJECTED_AT_ONCE = 10_000
 """Few enough to arrive within the helpers' time limit."""
@@ -67,6 +76,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--letters", type=int, action="append")
     parser.add_argument("--tool", choices=TOOLS, default="operator")
+    parser.add_argument("--without-ticks", action="store_true")
     arguments = parser.parse_args()
 
     counts = sorted(arguments.letters or [10_000, 100_000, 1_000_000])
@@ -76,8 +86,11 @@ def main() -> None:
     print("| Dead letters | Command | Seconds | Reductions per letter | Ratio to the first | Peak memory, MB |")
     print("|---|---|---|---|---|---|")
     first: dict[Act, float] = {}
-    with tempfile.TemporaryDirectory() as folder, plain_brokers(broker_image(), Path(folder), 1, cluster=81) as brokers:
+    with tempfile.TemporaryDirectory() as folder, plain_brokers(broker_image(), Path(folder), 1, cluster=85) as brokers:
         tool = Tool(arguments.tool, brokers, "/")
+        if arguments.without_ticks:
+            declare_without_ticks(tool)
+
         for count in counts:
             say(f"{count:,} dead letters")
             for command, act in (("replay", Act.REPLAY), ("purge", Act.DELETE)):

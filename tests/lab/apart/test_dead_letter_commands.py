@@ -22,6 +22,7 @@ from tests.lab.apart.combinations.letter_tools import (
     Tool,
     await_ready,
     consuming,
+    declare_without_ticks,
     drained,
     ids,
     make_letters,
@@ -446,6 +447,9 @@ def test_a_letter_that_the_queue_took_back_is_not_reported_as_replayed(tool, cha
 
 @only("operator ours")
 def test_the_work_per_skipped_letter_does_not_grow(tool, channel):
+    declare_without_ticks(tool)
+    channel.queue_bind(DEAD_LETTER, DEAD_LETTER)
+
     work = []
     for more in (2000, 18_000):
         make_letters(channel, "skipped", list(map(str, range(more))))
@@ -456,6 +460,7 @@ def test_the_work_per_skipped_letter_does_not_grow(tool, channel):
         work.append((queue_work(tool) - before) / outcome.waiting)
         assert outcome.counts.total() == 1
 
+    print("reductions per letter:", work)
     assert work[1] < 2 * work[0]
 
 

@@ -53,6 +53,20 @@ def queue_work(tool):
     return int(with_queue(tool, "element(2, process_info(whereis(element(1, amqqueue:get_pid(Q))), reductions))"))
 
 
+def declare_without_ticks(tool):
+    """Replaces the dead-letter queue with one without periodic statistics, which cost more on a slow machine."""
+    usual = tool.brokers.evaluate("""
+        Usual = application:get_env(rabbit, quorum_tick_interval, 5000),
+        application:set_env(rabbit, quorum_tick_interval, 86400000),
+        Usual.""")
+    try:
+        with tool.channel() as channel:
+            channel.queue_delete(DEAD_LETTER)
+            channel.queue_declare(DEAD_LETTER, durable=True)
+    finally:
+        tool.brokers.evaluate(f"application:set_env(rabbit, quorum_tick_interval, {usual}).")
+
+
 def ready(channel, queue):
     return channel.queue_declare(queue, passive=True).method.message_count
 
