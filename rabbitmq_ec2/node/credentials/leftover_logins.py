@@ -48,7 +48,7 @@ class LeftoverLogins:
             is_due = table_agrees and (_is_tagged(broker, leftover) or self._has_previous_hash(broker, arn, leftover))
         else:  # this secret was never rotated, so the login can only be that of a deleted one
             predates_secret = self._host.instance.adopted or order is not None
-            is_ours = _is_tagged(broker, leftover) or (predates_secret and _is_copy(broker, leftover, user))
+            is_ours = _is_tagged(broker, leftover) or (predates_secret and _was_rotated(broker, leftover, user))
             is_due = self._unused[user].note(is_ours and not connections_of(broker, leftover))
 
         # The order is read again last, because a new rotation creates a login of this very name.
@@ -65,6 +65,15 @@ class LeftoverLogins:
 
 def _is_tagged(broker: Broker, name: str) -> bool:
     return ROTATED in broker.get(f"users/{quoted(name)}", dict)["tags"]
+
+
+def _was_rotated(broker: Broker, name: str, user: str) -> bool:
+    """Any monitoring user looks like a copy, so it counts only beside one of the administrator.
+
+    That copy has access to the probe's virtual host, and `rotate all` and the schedule rotate both users.
+    """
+    first, second = login_names("administrator")
+    return _is_copy(broker, name, user) and has_both_logins(broker, first) and _is_copy(broker, second, first)
 
 
 def _is_copy(broker: Broker, name: str, user: str) -> bool:

@@ -7,6 +7,7 @@ import hashlib
 import json
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -85,7 +86,8 @@ def fetch_login(client: SecretsManagerClient, arn: str, version: str | None = No
 
 def candidates(client: SecretsManagerClient, arn: str, order: Order | None, clock: Clock) -> Iterator[Login]:
     """The login in force, and then those of the last rotation, which RabbitMQ still has after an edit of the secret."""
-    yield parse_login(read_current(client, arn, order, clock), arn)
+    with suppress(Refusal):
+        yield parse_login(read_current(client, arn, order, clock), arn)
 
     for version in filter(None, (order.version, order.kept) if order else ()):
         if value := version_value(client, arn, version):

@@ -107,7 +107,7 @@ class Users:
                 self._orders.now_current(name, order)
         elif other in self._found and order and self._is_still_valid(run, other, order):
             self._hold(run, name, other, None)
-        elif other in self._found or (order and not (order.retired_at and order.kept)):
+        elif other in self._found or (order and not order.retired_at):
             del self._secrets[name]  # it may have been rolled back to the other login since it was read
             if self._secret(name, order, stored).current == current:
                 self._keep_only(run, name, current, order)

@@ -24,11 +24,14 @@ IMPORT_LIMIT_SECONDS = 60.0
 
 
 def missing_logins(host: Host, read_earlier: Mapping[str, Login]) -> str | None:
-    """None once RabbitMQ accepts both logins. Imports one that it refuses."""
+    """None once RabbitMQ accepts both logins. Imports one that it refuses, or that has lost its tag."""
     try:
         for user, login in read_earlier.items():
-            if _is_refused(login):
+            answer = _whoami(login)
+            if answer.status == 401:
                 _require(host, user)
+            elif answer.status == 200 and user not in answer.body["tags"]:  # each is named for its tag
+                _import(host, user, _in_force(host, user))
     except NotYet as error:
         return str(error)
     return None
@@ -36,7 +39,7 @@ def missing_logins(host: Host, read_earlier: Mapping[str, Login]) -> str | None:
 
 def _require(host: Host, user: str) -> None:
     login = _in_force(host, user)
-    if not _is_refused(login):
+    if _whoami(login).status != 401:
         logins.store(host.paths, {user: login})
         return
 
@@ -50,8 +53,8 @@ def _in_force(host: Host, user: str) -> Login:
     return logins.parse_login(Orders(host.table, host.clock).current_value(host.aws.secretsmanager, user, arn), arn)
 
 
-def _is_refused(login: Login) -> bool:
-    return loopback.request("GET", "/api/whoami", port=PORT, login=(login.username, login.password)).status == 401
+def _whoami(login: Login) -> loopback.Answer:
+    return loopback.request("GET", "/api/whoami", port=PORT, login=(login.username, login.password))
 
 
 def _import(host: Host, user: str, login: Login) -> None:

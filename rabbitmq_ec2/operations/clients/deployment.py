@@ -78,12 +78,17 @@ class Deployment:
         )
         try:
             secret = json.loads(self._secret(user, arn))
+            return Credentials(secret["username"], secret["password"])
         except (BotoCoreError, ClientError) as error:
             raise OperationError(
                 f"{self.environment.name}: the secret of {user} cannot be read: {error}",
                 f"Check the name, and use credentials that may call secretsmanager:GetSecretValue on {arn}.",
             ) from error
-        return Credentials(secret["username"], secret["password"])
+        except (ValueError, KeyError, TypeError):
+            raise OperationError(
+                f"{self.environment.name}: the secret of {user} is not JSON with a username and a password",
+                "Move its label AWSCURRENT back to the version that has AWSPREVIOUS, and run the command again.",
+            ) from None
 
     def _secret(self, name: str, arn: str) -> str:
         with suppress(ClientError, OperationError):  # guards against a stale read, if the caller may read the table

@@ -55,13 +55,16 @@ def rotate(
     elif is_resumable and yes:
         run.begin({name: rotations.settled_plan(name).version for name in names}, revoke=revoke)
 
+    unchanged = []
+
     def rotate_one(name: str) -> None:
         plan = rotations.settled_plan(name)
         if run.has_rotated(name, plan.version):
             say(f"{name}: already rotated")
+            unchanged.append(name)
         elif plan.is_waiting and revoke:
-            _revoke_only(rotations, name, say)
-            return
+            rotations.await_rollback(name)
+            unchanged.append(name)
         else:
             rotations.rotate(name, keep_seconds=keep_hours * 3600)
         if revoke:
@@ -77,6 +80,7 @@ def rotate(
     action = Leaks(deployment, rotations, say).end if leaked else rotate_one
     if not is_all:
         action(names[0])
+        run.end_if_complete(lambda name: rotations.plan(name).version)
     elif failed := _failures(action, names, say, goes_on=lambda name: leaked or _concerns_only(rotations, name)):
         again = "rotate each by name with --leaked" if leaked else "repeat this command, which rotates only these"
         raise OperationError(f"not rotated: {', '.join(failed)}", f"Fix the errors above, then {again}.")
@@ -85,6 +89,10 @@ def rotate(
 
     if leaked:
         say("next: remove what was created with the leaked value (docs/security.md#respond-to-a-leak)")
+    elif revoke and unchanged:
+        value = "value" if any(map(is_shared_key, unchanged)) else "password"
+        remedy = f"If it has leaked, run {rotations.command(secret, '--leaked')}"
+        say(f"{', '.join(unchanged)}: the current {value} is unchanged. {remedy}")
 
 
 def _effect(*, is_blocked: bool, revoke: bool, leaked: bool) -> str:
@@ -93,14 +101,6 @@ def _effect(*, is_blocked: bool, revoke: bool, leaked: bool) -> str:
     if not is_blocked:
         return ""
     return "; only that value would be revoked" if revoke else "; it cannot rotate until that value is revoked"
-
-
-def _revoke_only(rotations: Rotations, name: str, say: Say) -> None:
-    rotations.await_rollback(name)
-    rotations.revoke(name)
-
-    value = "value" if is_shared_key(name) else "password"
-    say(f"{name}: the current {value} is unchanged. If it has leaked, run {rotations.command(name, '--leaked')}")
 
 
 def _concerns_only(rotations: Rotations, name: str) -> bool:

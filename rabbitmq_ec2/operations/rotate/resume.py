@@ -1,6 +1,7 @@
 """Tells the secrets that an unfinished `rotate all` has rotated from those with an earlier rotation."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from datetime import timedelta
 
 from rabbitmq_ec2.cluster.authority import EXPIRES_AFTER, PUBLISHED
 from rabbitmq_ec2.cluster.clock import Clock, parse_stamp
@@ -10,6 +11,9 @@ ITEM = "rotate-all"
 
 RESUMABLE = EXPIRES_AFTER
 """Two days outlast an old login's default day, and cannot span two replacements of the CA key."""
+
+RESUMABLE_WITH_REVOKE = timedelta(hours=1)
+"""Such a run waits for no client, so a later one is a new request."""
 
 
 class RunOfAll:
@@ -26,7 +30,9 @@ class RunOfAll:
         if not run or run["revoke"] != revoke:
             return None
 
-        has_expired = self._clock.now() - parse_stamp(run["begun_at"]) > RESUMABLE
+        has_expired = self._clock.now() - parse_stamp(run["begun_at"]) > (
+            RESUMABLE_WITH_REVOKE if revoke else RESUMABLE
+        )
         has_new_authority = self._authorities() > run["authorities"]
         if has_expired or has_new_authority:
             return None
@@ -43,6 +49,11 @@ class RunOfAll:
     def has_rotated(self, name: str, version: str) -> bool:
         """Whether this `Plan.version` became current after the run began."""
         return version not in ("", self._before.get(name, version))
+
+    def end_if_complete(self, version_of: Callable[[str], str]) -> None:
+        """After a rotation by name, which may have been the last one that the run lacked."""
+        if self.resume(revoke=False) and all(self.has_rotated(name, version_of(name)) for name in self._before):
+            self.end()
 
     def end(self) -> None:
         """The next `rotate all` rotates every secret."""

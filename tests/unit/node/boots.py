@@ -29,7 +29,7 @@ def working_boot(world: World) -> Attempt:
     world.cluster_runs(NODE, *PEERS)
     for request in ("vhosts", "users/administrator/permissions", "operator-policies", "policies"):
         world.loopback.on(f"GET /api/{request}", [])
-    world.loopback.on("GET /api/whoami", {"name": "administrator"})
+    world.loopback.on("GET /api/whoami", {"name": "administrator", "tags": ["administrator", "monitoring"]})
     return world.boot()
 
 

@@ -243,7 +243,9 @@ class World:
         self.loopback.on("GET /api/queues", [])
         self.loopback.on("GET /api/quorum-status", status=404)
         self.loopback.answers.setdefault("GET /api/vhosts", lambda _: Answer(200, []))
-        self.loopback.answers.setdefault("GET /api/whoami", lambda _: Answer(200, {"name": "administrator"}))
+        self.loopback.answers.setdefault(
+            "GET /api/whoami", lambda _: Answer(200, {"name": "administrator", "tags": ["administrator", "monitoring"]})
+        )
         self.loopback.on("GET /api/held-dead-letters", [])
         for check in (WITHOUT_LEADER, WITHOUT_MEMBER):
             self.loopback.on(f"GET /api/{check}", {"status": "ok"})

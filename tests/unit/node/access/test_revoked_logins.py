@@ -68,7 +68,8 @@ def test_rotate_repairs_a_secret_that_changed_in_an_open_rotation(cluster, user,
 @EACH_USER
 def test_a_rollback_to_a_revoked_value_is_reported_and_not_applied(cluster, user):
     cluster.rotate(user, revoke=True)
-    as_release_0_9_left_it(cluster, user)
+    if user != "orders":
+        as_release_0_9_left_it(cluster, user)
     cluster.wait(600)
     cluster.roll_back(user)
     cluster.boot()
@@ -99,21 +100,20 @@ def test_a_read_that_stays_stale_costs_no_login(cluster, user):
     assert cluster.accepts(cluster.login(user))
 
 
-@OWN_USERS
 @pytest.mark.parametrize("rotated_by", ["0.9", "this release"])
-def test_adopted_data_loses_the_deleted_secrets_login_once_it_is_unused(cluster, user, rotated_by):
-    cluster.rotate(user, revoke=True)
-    old = cluster.login(user)
-    if rotated_by == "0.9":
+def test_adopted_data_loses_the_deleted_secrets_logins_once_they_are_unused(cluster, rotated_by):
+    cluster.rotate("all", revoke=True)
+    old = [cluster.login(user) for user in USERS[:2]]
+    for user in USERS if rotated_by == "0.9" else ():
         as_release_0_9_left_it(cluster, user)
-    cluster.connections.add(old)
+    cluster.connections.update(old)
     adopt(cluster)
-    assert cluster.accepts(old)
-    assert old.username in cluster.warnings()[0]
+    assert all(map(cluster.accepts, old))
+    assert len(cluster.warnings()) == len(old)
 
     cluster.connections.clear()
     cluster.wait(300)
-    assert not cluster.accepts(old)
+    assert not any(map(cluster.accepts, old))
     assert cluster.warnings() == []
 
 
@@ -130,7 +130,22 @@ def test_a_look_alike_is_reported_and_stays(cluster, user, is_rotated):
 
 def test_a_look_alike_stays_in_adopted_data(cluster):
     cluster.objects[f"permissions/{PROBE_VHOST}/administrator"] = {"vhost": PROBE_VHOST, "user": "administrator"}
-    foreign = [cluster.add_user("administrator-2", "administrator"), cluster.add_user("monitoring-2", "management")]
+    foreign = [cluster.add_user("administrator-2", "administrator"), cluster.add_user("monitoring-2", "monitoring")]
     adopt(cluster)
     cluster.wait(DAY)
     assert all(map(cluster.accepts, foreign))
+
+
+@OWN_USERS
+def test_a_boot_restores_a_removed_tag(cluster, user):
+    cluster.objects[f"users/{user}"]["tags"] = ["management"]
+    cluster.boot()
+    assert cluster.objects[f"users/{user}"]["tags"] == [user]
+
+
+def test_a_malformed_secret_does_not_keep_the_old_login_valid(cluster):
+    old = cluster.login("administrator")
+    cluster.rotate("administrator")
+    cluster.store.edit("administrator", "only a password")
+    assert cluster.rotate("administrator", revoke=True) == 0
+    assert not cluster.accepts(old)

@@ -142,7 +142,7 @@ class UsedCluster(Cluster):
 
         match method, resource.split("/"):
             case "GET", ["whoami"]:
-                return Answer(200, {"name": login[0]})
+                return Answer(200, self.objects[f"users/{login[0]}"])
             case "GET", ["connections", _, name]:
                 return Answer(200, [{} for one in self.connections if one.username == name])
             case "GET", ["users", name, "permissions"]:
