@@ -7,6 +7,9 @@ queue's Erlang process. That includes RabbitMQ's periodic statistics, which visi
 --without-ticks, only the command's work counts, and its ratio stays near 1 if it is linear.
 """
 
+# The tests' helpers have no annotations.
+# mypy: allow-untyped-calls
+
 import argparse
 import sys
 import tempfile
