@@ -141,9 +141,12 @@ def compare(sides: Sides, grant_again: Collection[str] = ()) -> Difference:
     names = {user.name for user in excluded}
     allowed = [item for item in copies if item.user not in names]
     gone = granted.read(sides.target.broker) - {item.key for item in there}
-    wanted, revoked = _split_revoked(allowed, gone, grant_again)
+    new_vhosts = {item.name for item in allowed if item.kind == "virtual host" and item not in there}
+    wanted, revoked = _split_revoked(allowed, {key for key in gone if key[0] not in new_vhosts}, grant_again)
+    returning = [item for item in wanted if item.key in gone and item.vhost in new_vhosts]
 
     notes = [f"{note}: {name}" for note, names in sorted(translation.notes.items()) for name in names]
+    notes += [f"{item} is granted again, because its virtual host was deleted on the target" for item in returning]
     notes += [
         f"Left out: operator policy {policy['name']} in {policy['vhost']}"
         for policy in operator_policies_of(source)

@@ -131,3 +131,18 @@ def test_limits_that_are_stored_as_one_value_do_not_overwrite_each_other(source)
     source.export["parameters"].append({"component": "vhost-limits", "vhost": "shop", "value": {"a": 1, "b": 2}})
     apply(Broker(request), list(items(source.export)))
     assert stored["/api/vhost-limits/shop"] == stored["/api/user-limits/app"] == {"a", "b"}
+
+
+def test_a_deleted_virtual_host_returns_with_its_permissions_but_without_a_deleted_user(source, target, topology):
+    source.export["vhosts"].append({"name": "/"})
+    add_user(source, "app")
+    add_user(source, "leaked")
+    topology("--yes")
+    target.export["permissions"].clear()
+    assert "revoked permission of app" in topology("--yes")
+
+    target.export["vhosts"].clear()
+    target.export["users"] = [user for user in target.export["users"] if user["name"] == "app"]
+    assert "permission of app in / is granted again" in topology()
+    assert "revoked user leaked" in topology("--yes")
+    assert [right["user"] for right in target.export["permissions"]] == ["app"]
