@@ -235,7 +235,7 @@ def _follow_last_time(migration: Migration, sides: Sides, absent: list[str]) -> 
     _note(described(outcome.obstacles))
     _note(stalled_consumers(migration.queues(), sides.target, target))
     _note(Expirations(migration, sides.target).losses(source))
-    Emptying(migration, sides).start_waiting(source)
+    Emptying(migration, sides).start_waiting(source, knows_ignored=False)
     Ledger(sides.target).note(ARRIVED)
 
 

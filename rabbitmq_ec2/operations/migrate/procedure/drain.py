@@ -4,6 +4,7 @@ They stay as long as the longest delay in use, because neither federation nor a 
 delayed exchange. It comes into its queue when it is due, and is on the target a moment later.
 """
 
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -16,7 +17,7 @@ from rabbitmq_ec2.operations.migrate.clusters.view import Place, View, look
 from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.plan.recognition import candidates, owners
 from rabbitmq_ec2.operations.migrate.procedure.leftovers import SHOVELS, full_queues, last_delay_over, recount
-from rabbitmq_ec2.operations.migrate.procedure.unlisted_clients import unlisted_clients, without
+from rabbitmq_ec2.operations.migrate.procedure.unlisted_clients import ignored_publishes, unlisted_clients, without
 from rabbitmq_ec2.operations.migrate.shovel.directions import Intent, delay_queues, queues_of
 from rabbitmq_ec2.operations.migrate.shovel.expiry import Expirations
 from rabbitmq_ec2.operations.migrate.shovel.following import Follower
@@ -77,18 +78,23 @@ class Emptying:
         obstacles = {shovel: one for shovel, one in outcome.obstacles.items() if shovel.place in state.waiting}
         return replace(state, stopped=outcome.stopped, obstacles=described(obstacles), is_early=is_early)
 
-    def start_waiting(self, source: View) -> None:
-        """Record when the wait for delayed messages began. It begins again while a client can publish more."""
-        source = without(self._ignored, source)
+    def start_waiting(self, source: View, *, knows_ignored: bool = True) -> None:
+        """Record when the wait for delayed messages began. It begins again while a client can publish more.
+
+        For a command without --ignore, an unlisted publisher neither starts nor restarts it.
+        """
+        source = without(self._ignored, self._migration, source)
         publishers, _ = unlisted_clients(self._migration, self._sides.source, source)
-        if publishers or self._services_on(source):
+        if self._services_on(source) or (publishers and knows_ignored):
             self._ledger.strike(SHOVELS)
-        self._ledger.note(SHOVELS)
+        if knows_ignored or not publishers:
+            self._ledger.note(SHOVELS)
 
     def end(self) -> State:
         """Remove the shovels if nothing can come any more. Returns what is left: the queues are asked once more, when
         no shovel holds their messages."""
         before = look(self._sides.source)
+        ignored_before = ignored_publishes(self._ignored, self._migration, self._sides.source, before)
         state = self._state(before)
         if not state.running:
             state = replace(state, needed_by=(), publishers=())  # no shovel is there to keep for them
@@ -106,13 +112,14 @@ class Emptying:
                 raise OperationError(problem, "Repair it on the source, and run this again.", ExitCode.NOT_READY)
 
         # A new connection's publishes are counted only now.
+        ignored = ignored_publishes(self._ignored, self._migration, self._sides.source, before) - ignored_before
         source = look(self._sides.source)
-        latest = replace(self._state(source), receiving=self._receiving(before, source))
+        latest = replace(self._state(source), receiving=self._receiving(before, source, ignored))
         if state.running and not latest.is_over:
             return latest
 
         self.remove()
-        source = without(self._ignored, look(self._sides.source))
+        source = without(self._ignored, self._migration, look(self._sides.source))
         waiting = full_queues(self._sides.source, source, self._places(source))
         if not (waiting or self._services_on(source)):
             Expirations(self._migration, self._sides.target).record(source, look(self._sides.target))
@@ -128,7 +135,7 @@ class Emptying:
         waiting = {place: source.messages[place] for place in self._places(source) if source.messages[place]}
         shovels = self._shovels.there()
 
-        source = without(self._ignored, source)
+        source = without(self._ignored, self._migration, source)
         publishers, idle_clients = unlisted_clients(self._migration, self._sides.source, source)
         return State(
             shovels,
@@ -147,9 +154,13 @@ class Emptying:
             {name for one in source.connections for name in owners(one, services) or candidates(one, services)}
         )
 
-    def _receiving(self, before: View, after: View) -> list[str]:
+    def _receiving(self, before: View, after: View, ignored: Counter[str]) -> list[str]:
         """Shows a publisher that keeps no channel open. Acknowledgments alone could be those of the last backlog."""
-        vhosts = {place[0] for place, count in after.incoming.items() if count > before.incoming.get(place, 0)}
+        published: Counter[str] = Counter()
+        for (vhost, _), count in (Counter(after.incoming) - Counter(before.incoming)).items():
+            published[vhost] += count
+
+        vhosts = published - ignored
         return [
             place[1]
             for place in sorted(self._migration.queues().keys() & before.queues.keys() & after.queues.keys())

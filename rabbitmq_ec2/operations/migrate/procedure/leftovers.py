@@ -133,7 +133,7 @@ def leftovers(
     ignored: Collection[str] = (),
 ) -> list[str]:
     """Describe everything that keeps the migration from being complete. Read-only."""
-    source = without(ignored, look(sides.source))
+    source = without(ignored, migration, look(sides.source))
     target = look(sides.target)
     shovels, ledger = Shovels(sides), Ledger(sides.target)
     left = [
@@ -141,8 +141,8 @@ def leftovers(
         for wave in plan
         for name, why in missing(wave, "target", source, target, absent).items()
     ]
-    unowned = {connection.name for connection in source.connections if not owners(connection, migration.services)}
-    left += [f"{name} is connected to the source" for name in sorted(unowned)]
+    unreported = {one.name for one in source.connections if set(owners(one, migration.services)).issubset(absent)}
+    left += [f"{name} is connected to the source" for name in sorted(unreported)]
     unchecked: list[str] = []
     left += [
         f"{count} messages wait on the source in {queue} ({vhost})"
