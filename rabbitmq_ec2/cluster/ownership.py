@@ -95,10 +95,14 @@ class Fence:
         """Record which volume is being formatted; empty once it is done."""
         return self._change({"formatting": volume}, "#owner = :me", {"me": self.instance_id})
 
-    def record_rebuild_begun(self, rebuild: str) -> bool:
-        """Record that the request `rebuild` is being carried out, unless it was closed meanwhile."""
+    def record_rebuild_begun(self, rebuild: str, *, has_own_data: bool) -> bool:
+        """Record that the request `rebuild` is being carried out, unless it was closed meanwhile.
+
+        With its own data, Consul may have rejoined since the leader removed it, and has to be removed again.
+        """
         values = {"me": self.instance_id, "rebuild": rebuild}
-        return self._change({"rebuild_begun": rebuild}, "#owner = :me AND #rebuild = :rebuild", values)
+        condition = "#owner = :me AND #rebuild = :rebuild"
+        return self._change({"rebuild_begun": rebuild}, condition, values, remove=["left_raft"] if has_own_data else [])
 
     def record_rebuilt(self, rebuild: str) -> bool:
         """Close the rebuild request `rebuild`, which is done or obsolete."""

@@ -75,7 +75,7 @@ def _decide_on_rebuild(host: Host, record: Ownership) -> Ownership:
         log.info("rebuild requested at %s: trying the node's data first", record.rebuild)
         return replace(record, rebuild=None)
 
-    if not host.fence.record_rebuild_begun(record.rebuild):
+    if not host.fence.record_rebuild_begun(record.rebuild, has_own_data=has_own_data):
         raise NotYet("the rebuild request or the node's owner has just changed")
     return record
 

@@ -53,14 +53,15 @@ class StartRebuild:
         return is_new
 
     def _needs_rebuild(self, *, is_new: bool) -> bool:
-        """The command has just checked all three nodes for a new request. An earlier one needs that proof again."""
+        """A start that is merely slow, as with a large backlog, is left to finish."""
         host = self._host
         boot, broker = host.services.states(BOOT, RABBITMQ)
-        if is_new:
-            return broker in (*DOWN, "activating", "deactivating") or is_dead(host)
+        cannot_start = broker != "active" and (boot == "failed" or bool(host.crash_loop))
+        if not is_new:  # the command's check of the peers is out of date
+            return cannot_start and not needed_by_others(host)
 
-        cannot_start = boot == "failed" or bool(host.crash_loop)
-        return cannot_start and broker != "active" and not needed_by_others(host)
+        is_stopped = broker in DOWN and boot != "activating"
+        return cannot_start or is_stopped or (broker == "active" and is_dead(host))
 
     def _storage_works(self) -> bool:
         """A broker can run on for minutes after its volume has failed."""

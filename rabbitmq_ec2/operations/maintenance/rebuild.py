@@ -93,7 +93,8 @@ def not_begun(deployment: Deployment, node: Node, request: str) -> str:
     if not record.has_recent_rebuild_request(datetime.now(UTC)):
         raise OperationError(
             f"{node.name} has not begun the rebuild that was requested at {request}, and keeps its data",
-            "Check in `status` that the agents of all nodes report, and then repeat the command.",
+            "Check in `status` that all agents report. If the node's start hangs, run `sudo systemctl stop "
+            "rabbitmq-node-boot rabbitmq-server` there. Then repeat the command.",
             ExitCode.NOT_READY,
         )
-    return "waiting for the node's agent to begin the rebuild"
+    return f"waiting for the node's agent, which first lets a start finish or fail ({MANUAL})"

@@ -39,9 +39,12 @@ def rebuild_objections(deployment: Deployment, node: Node) -> list[str]:
 
 
 def volume_error(seen: Survey, node: Node) -> str:
-    """Why the node cannot write to its EBS volume, if so. Its broker may still count as running."""
+    """Why the node cannot write to its EBS volume, if so. Its broker may still count as running.
+
+    Empty for an agent before release 0.10, which would keep a rebuild request although the volume recovers.
+    """
     told = seen.current_health().get(node.name)
-    return told.write_error if told and told.storage == "EBS" else ""
+    return told.write_error if told and told.storage == "EBS" and told.starts_rebuilds else ""
 
 
 def order_rebuild(deployment: Deployment, node: Node) -> str:

@@ -11,12 +11,13 @@ from tests.unit.node.world import NODE, PEERS
 
 
 class Member:
-    """A node that has served, and whose broker now tries to start."""
+    """A node that has served, and whose broker is now in a crash loop."""
 
     def __init__(self, world):
         self.world = world
         world.systemd.states |= {BOOT: "active", RABBITMQ: "activating"}
         self.start_agent()
+        self.host.crash_loop = "bad header"
         self.look()
 
     def start_agent(self):
@@ -47,12 +48,30 @@ def member(world, context):
     return Member(world)
 
 
-@pytest.mark.parametrize("boot", ["active", "activating", "failed"])
-@pytest.mark.parametrize("broker", ["activating", "inactive"])
-def test_a_new_request_rebuilds_a_broker_that_is_down(world, member, boot, broker):
+@pytest.mark.parametrize(
+    ("boot", "broker", "crash_loop", "rebuilds"),
+    [
+        ("active", "activating", "bad header", 1),
+        ("activating", "activating", "bad header", 1),
+        ("failed", "inactive", "", 1),
+        ("inactive", "inactive", "", 1),
+        ("active", "activating", "", 0),
+        ("active", "deactivating", "", 0),
+        ("activating", "activating", "", 0),
+        ("activating", "inactive", "", 0),
+    ],
+)
+def test_a_new_request_rebuilds_a_broken_node_and_spares_a_slow_one(world, member, boot, broker, crash_loop, rebuilds):
     world.systemd.states |= {BOOT: boot, RABBITMQ: broker}
+    member.host.crash_loop = crash_loop
     member.request()
+    assert (member.look(), member.boot()) == (rebuilds, rebuilds)
+
+
+def test_a_consul_server_that_may_have_rejoined_is_removed_again(world, member):
+    member.request(left_raft=world.clock.stamp())
     assert (member.look(), member.boot()) == (1, 1)
+    assert member.host.fence.read().left_raft is None
 
 
 def test_a_replacement_tries_the_data_before_it_follows_an_earlier_request(member):

@@ -287,10 +287,18 @@ def test_a_failed_volume_permits_the_request_while_the_broker_still_runs(cluster
     monkeypatch.setattr(rebuild, "read_nodes", leave_the_load_balancers)
     monkeypatch.setattr(rebuild, "POLL_SECONDS", 0)
     cluster.seen["broker"] = None if storage == "EBS" else broker()
-    cluster.seen["health"] = {"mq-a": health(0, storage=storage, write_error="Input/output error")}
+    cluster.seen["health"] = {
+        "mq-a": health(0, storage=storage, starts_rebuilds=True, write_error="Input/output error")
+    }
     done = run("node", "rebuild", "mq-a", "--yes")
     assert done.exit_code == code
     assert ("rebuild" in cluster.item("node/mq-a")) == ("ebs.existing" in done.stdout) == (storage == "EBS")
+
+
+def test_a_running_broker_of_an_earlier_release_gets_no_request_for_a_write_error(cluster):
+    cluster.seen["health"] = {"mq-a": health(0, storage="EBS", write_error="timed out")}
+    assert run("node", "rebuild", "mq-a", "--yes").exit_code == ExitCode.REFUSED
+    assert "rebuild" not in cluster.item("node/mq-a")
 
 
 def test_a_members_new_volume_is_deployed_only_after_a_rebuild_request(cluster):
