@@ -1,13 +1,21 @@
 %% Keeps the source's classic queues with `x-expires` alive while no migration command runs. A passive declaration restarts
 %% such a queue's timer, and takes no message.
 %%
-%% Each global parameter "migration x-expires renewal VHOST" has a URI and queue names (operations/migrate/shovel/renewal.py).
+%% A queue is renewed only while this cluster has one of the same name. That copy expires when nobody uses it here, so an
+%% abandoned queue expires on the source too, and does not fill up.
+%%
+%% A parameter has the URI and the queue names (operations/migrate/shovel/renewal.py). It belongs to the virtual host, because
+%% every team's policymaker can read global parameters.
 %% Nothing happens without the shovel plugin, so a cluster that is not migrating never connects anywhere.
 -module(migration_renewal).
 -behaviour(gen_server).
+-behaviour(rabbit_runtime_parameter).
+-include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
+-export([validate/5, notify/5, notify_clear/4]).
 
+-define(COMPONENT, <<"migration-renewal">>).
 %% Milliseconds between two renewals, and between two attempts to connect.
 -define(EVERY, 1000).
 %% Rounds for which a missing queue is left out, because the source logs an error at each attempt.
@@ -22,6 +30,7 @@ start_link() -> gen_server:start_link(?MODULE, [], []).
 
 -spec init([]) -> {ok, workers()}.
 init([]) ->
+    ok = rabbit_registry:register(runtime_parameter, ?COMPONENT, ?MODULE),
     erlang:send_after(?EVERY, self(), sweep),
     {ok, #{}}.
 
@@ -39,21 +48,31 @@ handle_info(sweep, Workers) ->
 handle_info(_, Workers) ->
     {noreply, Workers}.
 
+%% A URI without a host would reach any virtual host of this cluster. The CLI and an import of definitions pass no user.
+-spec validate(binary(), binary(), binary(), term(), rabbit_types:user() | none) -> ok | {error, string(), []}.
+validate(_, _, _, _, #user{tags = Tags}) ->
+    case lists:member(administrator, Tags) of
+        true -> ok;
+        false -> {error, "only an administrator can set this parameter", []}
+    end;
+validate(_, _, _, _, _) ->
+    ok.
+
+-spec notify(binary(), binary(), binary(), term(), rabbit_types:username()) -> ok.
+notify(_, _, _, _, _) -> ok.
+
+-spec notify_clear(binary(), binary(), binary(), rabbit_types:username()) -> ok.
+notify_clear(_, _, _, _) -> ok.
+
 %% One node does all of them. They are keyed by a digest, so that no report of this process shows a password.
 own_renewals() ->
     maybe
         true ?= is_pid(whereis(rabbit_shovel_dyn_worker_sup_sup)),
-        [_ | _] = Values ?= lists:filtermap(fun of_migration/1, rabbit_runtime_parameters:list_global()),
+        [_ | _] = Values ?= lists:map(fun maps:from_list/1, rabbit_runtime_parameters:list_component(?COMPONENT)),
         true ?= lists:min(rabbit_nodes:list_running()) =:= node(),
         #{erlang:md5(term_to_binary(Value, [deterministic])) => Value || Value <- Values}
     else
         _ -> #{}
-    end.
-
-of_migration(Parameter) ->
-    case rabbit_data_coercion:to_binary(proplists:get_value(name, Parameter)) of
-        <<"migration x-expires renewal ", _/binary>> -> {true, proplists:get_value(value, Parameter)};
-        _ -> false
     end.
 
 sweep(Renewals, Workers) ->
@@ -64,16 +83,16 @@ sweep(Renewals, Workers) ->
     maps:merge(Running, Started).
 
 %% Not linked, because a worker must close its connection itself.
-start(Value) ->
+start(#{vhost := VHost, value := Value}) ->
     Server = self(),
-    spawn(fun() -> attempt(fun() -> work(rabbit_data_coercion:to_map(Value), Server) end, ok) end).
+    spawn(fun() -> attempt(fun() -> work(VHost, rabbit_data_coercion:to_map(Value), Server) end, ok) end).
 
-work(#{<<"uri">> := Uri, <<"queues">> := Queues}, Server) ->
+work(VHost, #{<<"uri">> := Uri, <<"queues">> := Queues}, Server) ->
     _ = monitor(process, Server),
     {ok, Parameters} = amqp_uri:parse(Uri),
     {ok, Connection} = amqp_connection:start(Parameters, <<"migration x-expires renewal">>),
     try
-        repeat(Connection, channel(Connection), [{Queue, 0} || Queue <- Queues])
+        repeat(Connection, channel(Connection), [{rabbit_misc:r(VHost, queue, Queue), 0} || Queue <- Queues])
     after
         amqp_connection:close(Connection, ?CLOSING)
     end.
@@ -88,7 +107,9 @@ repeat(Connection, Channel, Queues) ->
     end.
 
 renew({Queue, 0}, Connection, Channel) ->
-    try amqp_channel:call(Channel, #'queue.declare'{queue = Queue, passive = true}) of
+    Declare = #'queue.declare'{queue = Queue#resource.name, passive = true},
+    try rabbit_amqqueue:exists(Queue) andalso amqp_channel:call(Channel, Declare) of
+        false -> {{Queue, 0}, Channel};
         #'queue.declare_ok'{} -> {{Queue, 0}, Channel}
     catch
         exit:{{shutdown, {server_initiated_close, Code, _}}, _} when Code =:= ?NOT_FOUND; Code =:= ?RESOURCE_LOCKED ->

@@ -1,8 +1,10 @@
 """Messages survive a destination that refuses them, consumers that return unannounced, and an upgrade of the tool."""
 
 import time
+from urllib.parse import quote
 
 import pytest
+import requests
 
 from rabbitmq_ec2.cluster.migration_plugins import PLUGINS
 from rabbitmq_ec2.lab.images.debian import OLD_DEBIAN
@@ -10,8 +12,8 @@ from rabbitmq_ec2.node.packages.compile_plugin import NAME
 from rabbitmq_ec2.operations.errors import ExitCode
 from rabbitmq_ec2.operations.migrate.cli.switch_commands import open_sheet
 from rabbitmq_ec2.operations.migrate.clusters.view import look
-from rabbitmq_ec2.operations.migrate.shovel.renewal import Renewal
-from tests.lab.apart.brokers import broker_image, plain_brokers
+from rabbitmq_ec2.operations.migrate.shovel.renewal import COMPONENT, Renewal
+from tests.lab.apart.brokers import API, broker_image, plain_brokers
 from tests.lab.apart.migration_team import Team, until
 from tests.releases import check_out
 
@@ -267,12 +269,15 @@ def test_a_migration_that_release_0_8_began_can_end(team, tmp_path, ending):
 
 
 def test_the_target_keeps_an_expiring_classic_queue_alive_until_the_renewal_stops(team, tmp_path):
-    queues = ["deleted", "kept"]
+    queues = ["abandoned", "deleted", "kept"]
     team.write_sheet(queues)
     migration, sides = open_sheet(tmp_path / "migration.yaml")
+    consumers = []
     for name in (*queues, "unlisted"):
         team.declare(name, queue_type="classic", expires=6000)
-    consumers = [team.consume(team.source, name) for name in (*queues, "unlisted")]
+        consumers.append(team.consume(team.source, name))
+        if name != "abandoned":
+            team.consume(team.target, name)
 
     def existing():
         return [queue["name"] for queue in team.source.api("GET", f"queues/{team.vhost}")]
@@ -286,10 +291,37 @@ def test_the_target_keeps_an_expiring_classic_queue_alive_until_the_renewal_stop
         consumer.stop()
     team.source.api("DELETE", f"queues/{team.vhost}/deleted")
     team.publish(team.source, "kept", range(5))
-    until(lambda: "unlisted" not in existing())
+    until(lambda: existing() == ["kept"])
     time.sleep(3)
     assert team.state(team.source, "kept").message_count == 5
 
     renewal.stop()
     until(lambda: not existing())
     assert renewal.leftovers() == []
+
+
+def test_another_team_can_neither_read_a_renewal_nor_set_one(team, tmp_path):
+    team.write_sheet(["q"])
+    team.declare("q", queue_type="classic", expires=600_000)
+    migration, sides = open_sheet(tmp_path / "migration.yaml")
+    Renewal(sides).start(migration, look(sides.source))
+    team.callback(Renewal(sides).stop)
+    [stored] = team.target.api("GET", f"parameters/{COMPONENT}")
+
+    team.target.api("PUT", "users/other", {"password": "other", "tags": "policymaker"})
+    team.callback(team.target.api, "DELETE", "users/other")
+    team.target.api("PUT", "permissions/%2F/other", dict.fromkeys(("configure", "write", "read"), ".*"))
+
+    def ask(method, path, body=None):
+        url = f"http://127.0.0.1:{team.target.port(API, 1)}/api/{path}"
+        return requests.request(method, url, json=body, auth=("other", "other"), timeout=30)
+
+    for path in ("global-parameters", "parameters", f"parameters/{COMPONENT}"):
+        answer = ask("GET", path)
+        assert answer.ok
+        assert "renewal" not in answer.text
+
+    path = f"parameters/{COMPONENT}/{team.vhost}/{quote(stored['name'])}"
+    assert team.target.api("GET", path) == stored
+    assert ask("GET", path).status_code == 404
+    assert "only an administrator" in ask("PUT", f"parameters/{COMPONENT}/%2F/own", {"value": stored["value"]}).text

@@ -1,6 +1,7 @@
 """Lets the target keep the source's expiring classic queues alive (plugin/src/migration_renewal.erl).
 
-Only the services' queues are renewed. Any other may be abandoned, and would fill up if it never expired.
+Only the services' queues are renewed, and only while the target has them too. Any other may be abandoned, and would
+fill up if it never expired.
 """
 
 import re
@@ -8,6 +9,7 @@ import time
 from typing import Any
 
 from rabbitmq_ec2.cluster.broker import quoted
+from rabbitmq_ec2.cluster.errors import Rejected
 from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Sides, remove
 from rabbitmq_ec2.operations.migrate.clusters.view import View
@@ -15,6 +17,9 @@ from rabbitmq_ec2.operations.migrate.file.model import Migration
 
 RENEWAL = "x-expires renewal "
 """Between PREFIX and the virtual host, in the names of the target's parameter and of its user on the source."""
+
+COMPONENT = "migration-renewal"
+"""Of that parameter. Only a node that can renew queues accepts it."""
 
 PATIENCE_SECONDS = 15
 """For the plugin to connect or disconnect, and for the source to list that."""
@@ -43,15 +48,20 @@ class Renewal:
         self._remove(set(migration.vhosts()) - wanted.keys())
 
         working = self._working()
+        refused = set()
         for vhost, queues in wanted.items():
             if working.get(vhost) != queues:
                 # RabbitMQ 4.3 requires some permission for a passive declaration. This one cannot consume or delete.
                 user = self._source.admit(RENEWAL + vhost, vhost, write=f"^({'|'.join(map(re.escape, queues))})$")
                 value = {"uri": self._source.uri(user, vhost), "queues": queues}
-                self._target.broker.change("PUT", _path(vhost), {"name": user.username, "value": value})
+                try:
+                    self._target.broker.change("PUT", _path(vhost), {"value": value})
+                except Rejected:  # `warnings` names its queues, and waiting would only delay their shovels
+                    refused.add(vhost)
+        self._remove(refused)
 
         for _ in range(PATIENCE_SECONDS):
-            if wanted.keys() <= self._connected():
+            if wanted.keys() - refused <= self._connected():
                 break
             time.sleep(1)
 
@@ -83,7 +93,7 @@ class Renewal:
 
     def _remove(self, vhosts: set[str]) -> None:
         vhosts = vhosts & self._vhosts()
-        for vhost in vhosts:
+        for vhost in vhosts.intersection(self._stored()):
             remove(self._target.broker, _path(vhost))
 
         # Deleting a connected user would leave a crash report in the target's log.
@@ -103,7 +113,7 @@ class Renewal:
         return {vhost: item["value"]["queues"] for vhost, item in self._stored().items() if vhost in connected}
 
     def _stored(self) -> dict[str, Any]:
-        return _by_vhost(self._target.broker.optional_list("global-parameters"), "name")
+        return _by_vhost(self._target.ours("parameters", COMPONENT), "name")
 
     def _connected(self) -> set[str]:
         return set(_by_vhost(self._source.broker.get("connections?columns=name,user", list), "user"))
@@ -115,4 +125,4 @@ def _by_vhost(items: list[Any], key: str) -> dict[str, Any]:
 
 
 def _path(vhost: str) -> str:
-    return f"global-parameters/{quoted(PREFIX + RENEWAL + vhost)}"
+    return f"parameters/{COMPONENT}/{quoted(vhost)}/{quoted(PREFIX + RENEWAL + vhost)}"
