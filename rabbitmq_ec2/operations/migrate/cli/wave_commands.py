@@ -116,6 +116,12 @@ def back(  # `battery` is the released name
     patiently(partial(warn_of_untested_series, sides))
     _return(migration, sides, chosen, _known(migration, absent), awaits_backlog=True)
     _note(kept_streams(migration, sides.target))
+
+    if losses := Expirations(migration, sides.target).losses(look(sides.source), among=chosen[0].queues()):
+        _note(losses)
+        problem = f"wave {battery} is on the source, but a queue expired there"
+        raise OperationError(problem, "See docs/migration.md#queues-that-expire.", ExitCode.NOT_READY)
+
     console.print(
         f"safe: wave {battery} is on the source with its queues' backlog. What the target gets for it follows by "
         "shovel, until `migrate run` moves it again"

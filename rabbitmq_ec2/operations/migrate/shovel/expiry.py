@@ -54,12 +54,13 @@ class Expirations:
         self._ledger.note(*_entries(_NEEDED, needed), *_entries(_EXPIRED, expired))
         self._ledger.strike(*_entries(_NEEDED, expiring - needed))
 
-    def losses(self, source: View, remedy: str = _ACCEPT) -> list[str]:
+    def losses(self, source: View, remedy: str = _ACCEPT, among: Collection[Place] | None = None) -> list[str]:
         """Describe each expired queue that the operator has not accepted. Read-only."""
         return [
             f"queue {name} ({vhost}) expired on the source during the migration. Any backlog, and whatever was "
             f"published to it there afterward, is lost. {remedy}"
             for vhost, name in sorted(self._expired(source))
+            if among is None or (vhost, name) in among
         ]
 
     def accept(self, names: Collection[str], source: View) -> set[str]:

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 import typer
 
+from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.migrate.cli import wave_commands
 from rabbitmq_ec2.operations.migrate.clusters.view import look
 from rabbitmq_ec2.operations.migrate.file.model import Service
@@ -89,3 +90,24 @@ def test_an_interrupted_run_says_that_no_service_may_move(pair, monkeypatch, cap
     output = capsys.readouterr()
     assert "does not keep these source queues from expiring: q in /" in output.out
     assert "No further service may move" in output.err
+
+
+@pytest.mark.parametrize("expires", [False, True])
+def test_a_rollback_is_not_called_safe_if_its_queue_has_expired(pair, monkeypatch, capsys, expires):
+    def watch(*_, **__):
+        pair.follow()
+        if expires:
+            pair.source.holds()
+        pair.follow()
+        pair.source.holds(EXPIRING)
+
+    connect(pair.source, user="shop")
+    monkeypatch.setattr(wave_commands.Move, "watch", watch)
+
+    if expires:
+        with pytest.raises(OperationError, match="a queue expired"):
+            wave_commands.back(1)
+        assert "queue q (/) expired" in capsys.readouterr().out
+    else:
+        wave_commands.back(1)
+        assert "safe:" in capsys.readouterr().out
