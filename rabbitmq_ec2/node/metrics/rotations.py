@@ -16,8 +16,8 @@ from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.rotation import USERS, Order, Orders, other_name
 from rabbitmq_ec2.cluster.user_secrets import UserOrders, secret_name
 from rabbitmq_ec2.node.credentials import logins
-from rabbitmq_ec2.node.credentials.leftover_logins import has_both_logins
 from rabbitmq_ec2.node.host import Host
+from rabbitmq_ec2.node.reconcile.leftover_logins import has_both_logins
 
 LOOK_EVERY_SECONDS = 300.0
 """Secrets Manager takes 0.05 USD for 10,000 questions: this makes 100,000 a month, of four secrets and three nodes."""

@@ -25,10 +25,10 @@ from rabbitmq_ec2.cluster.rotation import (
     other_name,
 )
 from rabbitmq_ec2.node.credentials import logins
-from rabbitmq_ec2.node.credentials.leftover_logins import LeftoverLogins
 from rabbitmq_ec2.node.credentials.logins import Login
 from rabbitmq_ec2.node.credentials.users import connections_of, delete_user, has_user, works
 from rabbitmq_ec2.node.host import Host
+from rabbitmq_ec2.node.reconcile.leftover_logins import LeftoverLogins
 
 
 class RetireSecrets:
