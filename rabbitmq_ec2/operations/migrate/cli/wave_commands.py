@@ -28,6 +28,7 @@ from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.plan.numbering import current_plan, keep_plan
 from rabbitmq_ec2.operations.migrate.plan.progress import missing
 from rabbitmq_ec2.operations.migrate.plan.recognition import connections_by_service, lookalikes
+from rabbitmq_ec2.operations.migrate.plan.shared_users import unconfirmed_publishers
 from rabbitmq_ec2.operations.migrate.plan.waves import Wave
 from rabbitmq_ec2.operations.migrate.procedure.abort import return_all
 from rabbitmq_ec2.operations.migrate.procedure.drain import Emptying
@@ -36,7 +37,7 @@ from rabbitmq_ec2.operations.migrate.procedure.run import Move, following_meanwh
 from rabbitmq_ec2.operations.migrate.procedure.screen import Screen
 from rabbitmq_ec2.operations.migrate.procedure.stalls import stalled_consumers
 from rabbitmq_ec2.operations.migrate.procedure.status import status as status_of
-from rabbitmq_ec2.operations.migrate.shovel.expiry import Expirations
+from rabbitmq_ec2.operations.migrate.shovel.expiry import Expirations, unchecked_on_target
 from rabbitmq_ec2.operations.migrate.shovel.following import Follower
 from rabbitmq_ec2.operations.migrate.shovel.renewal import Renewal
 from rabbitmq_ec2.operations.migrate.shovel.shovels import PLUGIN
@@ -117,14 +118,16 @@ def back(  # `battery` is the released name
     _return(migration, sides, chosen, _known(migration, absent), awaits_backlog=True)
     _note(kept_streams(migration, sides.target))
 
-    if losses := Expirations(migration, sides.target).losses(look(sides.source), among=chosen[0].queues()):
+    source = look(sides.source)
+    _note(unchecked_on_target(chosen[0].queues(), source, look(sides.target)))
+    if losses := Expirations(migration, sides.target).losses(source, among=chosen[0].queues()):
         _note(losses)
         problem = f"wave {battery} is on the source, but a queue expired there"
         raise OperationError(problem, "See docs/migration.md#queues-that-expire.", ExitCode.NOT_READY)
 
     console.print(
-        f"safe: wave {battery} is on the source with its queues' backlog. What the target gets for it follows by "
-        "shovel, until `migrate run` moves it again"
+        f"safe: wave {battery} is on the source, and no backlog of it waits on the target. "
+        "What the target gets for it follows by shovel, until `migrate run` moves it again"
     )
 
 
@@ -152,7 +155,9 @@ def abort(sheet: Sheet = SHEET, absent: Absent = None) -> None:
         remedy = "Keep the target, because these may be the only copies. Fix each, and run `migrate abort` again."
         raise OperationError("the rollback is not complete", remedy, ExitCode.NOT_READY)
 
-    _note(Expirations(migration, sides.target).losses(look(sides.source), remedy="Tell its owners"))
+    source = look(sides.source)
+    _note(unchecked_on_target(migration.queues(), source, look(sides.target)))
+    _note(Expirations(migration, sides.target).losses(source, remedy="Tell its owners"))
     Renewal(sides).stop()
     Ledger(sides.target).close()
     console.print("safe: the services are on the source, their queues on the target are empty, and no shovel is left")
@@ -179,6 +184,7 @@ def verify(
         Ledger(sides.target).close()
 
     notes = [*kept_streams(migration, sides.source), *parameters.notes(sides)]
+    notes += unconfirmed_publishers(migration, look(sides.target))
     lines = [f"note     {note}" for note in notes]
     lines += [f"left     {item}" for item in left] or [
         "done: nothing is left in the source's queues, nor of the migration"
@@ -241,6 +247,7 @@ def _follow_last_time(migration: Migration, sides: Sides, absent: list[str]) -> 
     _note(described(outcome.obstacles))
     _note(stalled_consumers(migration.queues(), sides.target, target))
     _note(Expirations(migration, sides.target).losses(source))
+    _note(unconfirmed_publishers(migration, target))
     Emptying(migration, sides).start_waiting(source, knows_ignored=False)
     Ledger(sides.target).note(ARRIVED)
 

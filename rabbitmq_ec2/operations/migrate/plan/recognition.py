@@ -70,6 +70,19 @@ def indistinguishable(services: Services, source: View) -> list[tuple[str, ...]]
     return sorted(groups)
 
 
+def known_only_by_shared_user(services: Services, view: View) -> list[str]:
+    """The publishers for which another service's connection can pass, and that have no connection clearly their own."""
+    seen = [candidates(alike[0], services) for alike in _grouped(view.connections)]
+
+    found = []
+    for name, service in services.items():
+        if service.publishes and [name] not in seen:
+            sharing = candidates(Connection(service.vhost, service.user or name, ""), services)
+            if name in sharing and len(sharing) > 1:
+                found.append(name)
+    return found
+
+
 def _grouped(connections: Sequence[Connection]) -> list[list[Connection]]:
     """Those that differ only in their port, so that thousands need not each be compared with each service."""
     groups: dict[tuple[str, str, str, frozenset[str]], list[Connection]] = {}

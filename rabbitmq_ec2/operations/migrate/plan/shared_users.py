@@ -1,10 +1,10 @@
-"""What `plan` and `preflight` say about publishers that cannot be told apart."""
+"""What the commands say about publishers that cannot be told apart."""
 
 from collections.abc import Iterator, Sequence
 
 from rabbitmq_ec2.operations.migrate.clusters.view import View
 from rabbitmq_ec2.operations.migrate.file.model import Migration
-from rabbitmq_ec2.operations.migrate.plan.recognition import indistinguishable
+from rabbitmq_ec2.operations.migrate.plan.recognition import indistinguishable, known_only_by_shared_user
 from rabbitmq_ec2.operations.migrate.plan.waves import Wave
 from rabbitmq_ec2.settings.findings import Finding
 
@@ -23,3 +23,12 @@ def shared_users(migration: Migration, plan: Sequence[Wave], source: View) -> It
         else:
             remedy = "To move them separately, give each its own connection name or user before the first `run`."
             yield Finding("note", who, f"{text}, so they move together in wave {first}", remedy)
+
+
+def unconfirmed_publishers(migration: Migration, target: View) -> list[str]:
+    """A note for each publisher that may count as moved because of another service's connection."""
+    return [
+        f"publisher {name} is known only by a shared user, so this command cannot see whether it has moved. "
+        f"Its owner ({migration.services[name].owner}) must confirm that it uses the target"
+        for name in known_only_by_shared_user(migration.services, target)
+    ]

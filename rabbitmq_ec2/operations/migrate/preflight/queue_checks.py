@@ -84,7 +84,8 @@ def expiring_queues(case: Case) -> Iterator[Finding]:
             if queue.name in renewed.get(queue.vhost, ()):
                 remedy = (
                     "Do not move its consumers before the first `migrate run`. "
-                    "From then on the target keeps it alive, unless `run` warns that it does not."
+                    "From then on the target renews it, unless `run` warns otherwise, but only while the target has "
+                    "that queue too. Its consumers must therefore be on the target within the expiry time."
                 )
             yield Finding("unknown", case.owners(place), text, remedy)
 

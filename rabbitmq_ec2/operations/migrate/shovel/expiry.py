@@ -6,6 +6,7 @@ An expired queue leaves no trace on the source, so the ledger keeps it until the
 import json
 from collections.abc import Collection, Iterable
 
+from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.operations.migrate.clusters.sides import Side
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import ARRIVED, WAVE, Ledger
 from rabbitmq_ec2.operations.migrate.clusters.view import Place, View
@@ -24,6 +25,18 @@ def expired_queues(migration: Migration, source: View, target: View) -> list[str
         f"queue {name} in {vhost} has expired on the source, with any backlog, and misses what is published there. "
         "Move its publishers now, or declare and bind it on the source again while `migrate run` is running."
         for vhost, name in sorted(_missing_messages(migration, source, target))
+    ]
+
+
+def unchecked_on_target(places: Collection[Place], *views: View) -> list[str]:
+    """A note for a rollback, to which a queue that has expired on the target looks like one that was emptied."""
+    queues = [view.queues[place] for view in views for place in places if place in view.queues]
+    names = sorted({f"{queue.name} in {queue.vhost}" for queue in queues if queue.expires and queue.is_movable})
+    if not names:
+        return []
+    return [
+        f"this command cannot see whether these queues expired on the target with a backlog: {named(names)}. "
+        "Ask their owners whether messages are missing"
     ]
 
 
