@@ -6,7 +6,7 @@ import aws_cdk as cdk
 import pytest
 
 from rabbitmq_ec2 import RabbitMqCluster
-from rabbitmq_ec2.settings.alarm_names import KINDS
+from rabbitmq_ec2.settings.alarm_names import alarm_kind
 from rabbitmq_ec2.settings.ebs import Ebs
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
 from tests.synth.synthesis import PROJECT, load, synthesise
@@ -30,7 +30,7 @@ def test_alarms_have_runbook_sections_and_preflight_knows_them(synthesised):
     names = {name.removeprefix("rabbitmq-production-") for name in alarms if "-ebs-" in name}
     assert names == {"ebs-write-time", "ebs-filling", "ebs-full", "ebs-modification"}
     assert names <= anchors(PROJECT / "docs/runbook.md")
-    assert names <= KINDS
+    assert all(alarm_kind("rabbitmq-production", name) for name in alarms if "-ebs-" in name)
 
 
 def test_new_settings_and_tags_change_no_volume_and_replace_no_node(synthesised, tmp_path):
