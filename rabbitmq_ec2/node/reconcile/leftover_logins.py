@@ -48,13 +48,25 @@ class LeftoverLogins:
             is_due = table_agrees and (_is_tagged(broker, leftover) or self._has_previous_hash(broker, arn, leftover))
         else:  # this secret was never rotated, so the login can only be that of a deleted one
             predates_secret = self._host.instance.adopted or order is not None
-            is_ours = _is_tagged(broker, leftover) or (predates_secret and _was_rotated(broker, leftover, user))
+            is_ours = _is_tagged(broker, leftover) or (predates_secret and self._was_rotated(broker, leftover, user))
             is_due = self._unused[user].note(is_ours and not connections_of(broker, leftover))
 
         # The order is read again last, because a new rotation creates a login of this very name.
         if is_due and works(current) and self._orders.read().get(user) == order:
             delete_user(broker, leftover)
             log.warning("%s: revoked the login %s, which its secret does not name", user, leftover)
+
+    def _was_rotated(self, broker: Broker, name: str, user: str) -> bool:
+        """Any monitoring user looks like a copy, so it counts only beside a leftover copy of the administrator.
+
+        That copy has access to the probe's virtual host, and `rotate all` and the schedule rotate both users.
+        """
+        first, second = login_names("administrator")
+        order = self._orders.read().get(first)
+        is_rotating = order is not None and not order.retired_at
+        if is_rotating or not has_both_logins(broker, first):
+            return False
+        return _is_copy(broker, name, user) and _is_copy(broker, second, first)
 
     def _has_previous_hash(self, broker: Broker, arn: str, name: str) -> bool:
         """The salt comes from the secret's version, so only a node can have computed this hash."""
@@ -65,15 +77,6 @@ class LeftoverLogins:
 
 def _is_tagged(broker: Broker, name: str) -> bool:
     return ROTATED in broker.get(f"users/{quoted(name)}", dict)["tags"]
-
-
-def _was_rotated(broker: Broker, name: str, user: str) -> bool:
-    """Any monitoring user looks like a copy, so it counts only beside one of the administrator.
-
-    That copy has access to the probe's virtual host, and `rotate all` and the schedule rotate both users.
-    """
-    first, second = login_names("administrator")
-    return _is_copy(broker, name, user) and has_both_logins(broker, first) and _is_copy(broker, second, first)
 
 
 def _is_copy(broker: Broker, name: str, user: str) -> bool:

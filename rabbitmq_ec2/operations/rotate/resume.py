@@ -52,7 +52,8 @@ class RunOfAll:
 
     def end_if_complete(self, version_of: Callable[[str], str]) -> None:
         """After a rotation by name, which may have been the last one that the run lacked."""
-        if self.resume(revoke=False) and all(self.has_rotated(name, version_of(name)) for name in self._before):
+        is_unfinished = self.resume(revoke=False) or self.resume(revoke=True)
+        if is_unfinished and all(self.has_rotated(name, version_of(name)) for name in self._before):
             self.end()
 
     def end(self) -> None:

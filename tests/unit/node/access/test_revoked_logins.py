@@ -149,3 +149,12 @@ def test_a_malformed_secret_does_not_keep_the_old_login_valid(cluster):
     cluster.store.edit("administrator", "only a password")
     assert cluster.rotate("administrator", revoke=True) == 0
     assert not cluster.accepts(old)
+
+
+def test_the_administrators_open_rotation_is_no_evidence_against_a_look_alike(cluster):
+    adopt(cluster)
+    foreign = cluster.add_user("monitoring-2", "monitoring")
+    cluster.rotate("administrator")
+    as_release_0_9_left_it(cluster, "administrator")
+    cluster.wait(3600)
+    assert cluster.accepts(foreign)

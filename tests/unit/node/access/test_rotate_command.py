@@ -146,10 +146,11 @@ def test_a_scheduled_rotation_of_a_shared_key_needs_a_healthy_cluster(cluster, n
 
 
 @pytest.mark.parametrize("revoke", [False, True])
-def test_the_next_days_all_rotates_everybody_after_the_rest_was_rotated_by_name(cluster, revoke):
+def test_the_next_all_rotates_everybody_after_the_rest_was_rotated_by_name(cluster, revoke):
     assert cluster.rotate("all", 8 if revoke else 6, revoke=revoke, keep_hours=0) == 130
-    cluster.rotate("orders", keep_hours=0)
-    cluster.wait(DAY)
+    for user in ("administrator", "orders") if revoke else ("orders",):
+        cluster.rotate(user, revoke=revoke, keep_hours=0)
+    cluster.wait(600)
 
     before = set(map(cluster.login, USERS))
     assert cluster.rotate("all", revoke=revoke) == 0
