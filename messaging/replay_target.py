@@ -31,8 +31,8 @@ class Obstacle(Enum):
     ALARM = "the broker has a memory or disk alarm"
     ELSEWHERE = "another consumer of the dead-letter queue has it"
     EXPIRING = (
-        "it could expire in queue {}: start that queue's usual consumer, or add --force if it is a retry loop's wait "
-        "queue or you accept the loss"
+        "it could expire in queue {}: start that queue's usual consumer, or accept the loss with --force. If it is a "
+        "retry loop's wait queue, check that the queues behind it have room, and force only its messages"
     )
     BUSY = "the consumers of queue {} are busy, so it could expire: repeat later, or accept that with --force"
     BACKLOG = "queue {} is busy: repeat later, or add --force if no policy gives it a TTL or a drop-head limit"

@@ -8,6 +8,7 @@ import pika
 import pytest
 import requests
 
+from rabbitmq_ec2.node.credentials.users import ROTATED
 from rabbitmq_ec2.operations.capacity.figures import LOG_GIB
 from rabbitmq_ec2.operations.logs import Search, begin, read
 from tests.lab.deployed import PROJECT, Lab, make
@@ -75,7 +76,7 @@ def test_the_management_page_opens(lab: Lab) -> None:
 
 
 def test_users_are_the_declared_ones_and_each_can_log_in(lab: Lab) -> None:
-    tags = {user["name"]: user["tags"] for user in lab.broker().get("users")}
+    tags = {user["name"]: [tag for tag in user["tags"] if tag != ROTATED] for user in lab.broker().get("users")}
     assert tags.pop(lab.credentials("orders").username) == [f"managed:{lab.environment.cluster_name}"]
     assert tags == {lab.credentials(name).username: [name] for name in ("administrator", "monitoring")}
     url = lab.deployment.parameter("management-url")
