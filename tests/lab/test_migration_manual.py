@@ -6,10 +6,6 @@ applications share one user and name no connection. The migration file is edited
 
 import os
 import re
-import subprocess
-import sys
-import time
-from contextlib import ExitStack
 from ipaddress import IPv4Network
 
 import pika
@@ -27,6 +23,7 @@ from tests.lab.clients.migration.programs import COMMANDS, PUBLISHERS, Programs,
 from tests.lab.deployed import Lab, make, wait_until_ready
 from tests.lab.forwarding import forwarded
 from tests.lab.hosted_source import ADMINISTRATOR, CA_ON_NODES, HOST, hosted_source
+from tests.lab.terminal import Terminal
 
 pytestmark = [
     pytest.mark.lab,
@@ -39,40 +36,6 @@ VHOST = "store"
 SHOVEL = f"parameters/shovel/{VHOST}/to-partner"
 NOT_COPIED = {"orders": "", "monitoring": "monitoring", "provider": "monitoring,protected"}
 """Users of the source with their tags. The lab manages users with the first two names."""
-
-
-class Terminal(ExitStack):
-    """The operator's, in the project's directory."""
-
-    def __init__(self, project, authority):
-        super().__init__()
-        self.project = project
-        self.sheet = project / "migration.yaml"
-        self._environment = os.environ | {CA_BUNDLE: str(authority), "COLUMNS": "400"}
-
-    def start(self, line):
-        print(f"\n{time.strftime('%T')} $ rabbitmq-ec2 {line}", flush=True)
-        output = self.project.parent / f"{time.monotonic_ns()}.log"
-        with output.open("w") as file:
-            command = [sys.executable, "-um", "rabbitmq_ec2", *line.split()]
-            streams = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
-            process = self.enter_context(subprocess.Popen(command, cwd=self.project, env=self._environment, **streams))
-        self.callback(process.kill)
-        return process, output.read_text
-
-    def call(self, line, code=0):
-        process, output = self.start(line)
-        try:
-            process.wait(900)
-        finally:
-            print(output(), flush=True)
-        assert process.returncode == code
-        return output()
-
-    def edit(self, old, new):
-        text = self.sheet.read_text()
-        assert old in text
-        self.sheet.write_text(text.replace(old, new))
 
 
 @pytest.fixture
@@ -201,7 +164,7 @@ def logs_in(lab, user, password, vhost):
 def test_the_manual_moves_a_strangers_applications(target, source, changed_project, tmp_path):
     environment = target.environment.name
     with (
-        Terminal(changed_project, source.authority) as terminal,
+        Terminal(changed_project, {CA_BUNDLE: str(source.authority)}) as terminal,
         Programs(tmp_path, source.authority, HOST) as programs,
     ):
         terminal.call(f"rotate all --yes --revoke --env {environment}")

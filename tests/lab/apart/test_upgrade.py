@@ -4,6 +4,7 @@ import os
 import re
 import sys
 import time
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
 import pika
@@ -17,7 +18,9 @@ from rabbitmq_ec2.operations.status.survey import survey
 from tests.lab.amqp_client import connected, consume, publish
 from tests.lab.apart import release_defects
 from tests.lab.apart.checkouts import deployed, templates, under_traffic
+from tests.lab.apart.unfinished_migration import allow_source, migration_under_way
 from tests.lab.deployed import wait_until_ready
+from tests.lab.terminal import Terminal
 from tests.releases import FIRST, ROLLING
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
@@ -136,9 +139,50 @@ def identities(lab):
     return found
 
 
+def logs_in(lab, credentials):
+    login = pika.PlainCredentials(credentials.username, credentials.password)
+    try:
+        pika.BlockingConnection(pika.ConnectionParameters(*lab.amqp_address(), "shop", login)).close()
+    except pika.exceptions.ProbableAuthenticationError:
+        return False
+    return True
+
+
+@contextmanager
+def open_rotation(checkouts):
+    """The release rotates. Both logins work after the context, until the working tree revokes the old one."""
+    lab = checkouts.lab()
+    old = lab.credentials("orders")
+    with Terminal(checkouts.old) as terminal:
+        terminal.call(f"rotate orders --yes --env {NAME}")
+    new = lab.credentials("orders")
+
+    yield
+
+    assert (logs_in(lab, old), logs_in(lab, new)) == (True, True)
+    with Terminal(checkouts.new) as terminal:
+        terminal.call(f"rotate orders --yes --revoke --env {NAME}")
+    assert (logs_in(lab, old), logs_in(lab, new)) == (False, True)
+
+
+@contextmanager
+def deployed_and_used(release, directory):
+    """The last release also has an open rotation and a migration under way, which are finished after the context."""
+    if release != ROLLING[-1]:
+        with deployed(release, directory, NAME, 4590) as checkouts:
+            yield checkouts
+        return
+
+    with deployed(release, directory, NAME, 4590, allow_source) as checkouts:
+        lab = checkouts.lab()
+        wait_until_ready(lab, lambda _: has_healthy_targets(lab))
+        with open_rotation(checkouts), migration_under_way(checkouts, directory):
+            yield checkouts
+
+
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_release_rolls_to_the_working_tree_under_traffic_also_after_a_rollback(release, tmp_path):
-    with deployed(release, tmp_path, NAME, 4590) as checkouts:
+    with deployed_and_used(release, tmp_path) as checkouts:
         lab = checkouts.lab()
         old_instances = {node.instance_id for node in wait_until_ready(lab, lambda _: True)}
         store(lab)
