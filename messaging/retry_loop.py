@@ -5,6 +5,7 @@ Such a letter last died in the loop's wait queue, which nobody may consume. It g
 
 import math
 from dataclasses import replace
+from typing import Any
 
 from messaging.dead_letter import DeadLetter
 from messaging.properties import text
@@ -12,10 +13,17 @@ from messaging.queue_pages import Delivered
 from messaging.replay_target import Limits
 
 BYPASSED = "queue {} has no consumer and passes expired messages on to {}, so its letters go there directly"
+WOULD_BLOCK = (
+    "it would never expire in queue {}, and so block it if that is a wait queue: have the application publish it "
+    "again. If it is an ordinary queue, start its consumer"
+)
 
 
-def past_wait_queue(letter: DeadLetter, message: Delivered, wait: Limits) -> DeadLetter:
-    """An expired letter with the queue and route on which its consumer got it. Unchanged if that is not known."""
+def past_wait_queue(letter: DeadLetter, message: Delivered, wait: Limits, *, force: bool) -> DeadLetter:
+    """An expired letter with the queue and route on which its consumer got it. Unchanged if that is not known.
+
+    It then has no queue if it would block the wait queue by never expiring. With `force`, only its history counts.
+    """
     exchange = wait.dead_letter_exchange
     keys = letter.routing_keys if wait.dead_letter_key is None else (wait.dead_letter_key,)
     if exchange is None or not keys:
@@ -28,15 +36,20 @@ def past_wait_queue(letter: DeadLetter, message: Delivered, wait: Limits) -> Dea
     # AMQP does not reveal bindings, so behind a named exchange only the letter's history names the queue.
     queues = _failed_in(message)
     if not exchange:
-        queues = set(keys) if wait.ttl_seconds < math.inf else queues.intersection(keys)
+        queues = queues.intersection(keys) if force else set(keys)
+    if len(queues) == 1:
+        return replace(letter, queue=queues.pop(), exchange=exchange, routing_keys=keys)
 
-    return replace(letter, queue=queues.pop(), exchange=exchange, routing_keys=keys) if len(queues) == 1 else letter
+    had_own_ttl = any("original-expiration" in death for death in _deaths(message)[:1])
+    would_block = had_own_ttl and wait.ttl_seconds == math.inf
+    return replace(letter, queue="") if would_block and not force else letter
 
 
 def _failed_in(message: Delivered) -> set[str]:
+    failures = ("rejected", "delivery_limit")
+    return {text(death.get("queue")) for death in _deaths(message) if death.get("reason") in failures}
+
+
+def _deaths(message: Delivered) -> list[dict[str, Any]]:
     deaths = message.properties.headers.get("x-death")
-    return {
-        text(death.get("queue"))
-        for death in (deaths if isinstance(deaths, list) else ())
-        if isinstance(death, dict) and death.get("reason") in ("rejected", "delivery_limit")
-    }
+    return [death for death in deaths if isinstance(death, dict)] if isinstance(deaths, list) else []

@@ -24,7 +24,7 @@ from messaging.properties import encoding_problem
 from messaging.queue_pages import WINDOW, Delivered, QueuePages
 from messaging.queue_probe import QueueProbe, answered, disconnect
 from messaging.replay_target import PACED, UNSEEN_POLICY, Limits, Obstacle, Target
-from messaging.retry_loop import BYPASSED, past_wait_queue
+from messaging.retry_loop import BYPASSED, WOULD_BLOCK, past_wait_queue
 from messaging.terminal import printable
 
 log = logging.getLogger("messaging.sweep")
@@ -221,6 +221,8 @@ class Sweep:
         """Returns why the letter stays, if it does."""
         addressed = self._addressed(message, letter)
         queue = addressed.queue
+        if letter.queue and not queue:
+            return WOULD_BLOCK.format(letter.queue)
         if not _is_name(queue):
             return Obstacle.NO_ORIGIN.value
         properties = with_route(revived(message.properties), addressed)
@@ -252,11 +254,12 @@ class Sweep:
         """The letter with the queue and the route that it is replayed to."""
         has_expired = letter.reason == "expired" and _is_name(letter.queue)
         wait = self._target(letter.queue).unconsumed if has_expired else None
-        addressed = past_wait_queue(letter, message, wait) if wait else letter
+        addressed = past_wait_queue(letter, message, wait, force=self._force) if wait else letter
         if addressed.queue in (letter.queue, self._queue):
             return letter
 
-        self._note(BYPASSED.format(letter.queue, addressed.queue))
+        if addressed.queue:
+            self._note(BYPASSED.format(letter.queue, addressed.queue))
         return addressed
 
     def _target(self, queue: str) -> Target:

@@ -13,10 +13,10 @@
 %% Routing through these changes nothing, and has the same result in a dry run.
 -define(PLAIN_TYPES, [direct, fanout, topic, headers]).
 
--record(forwarding, {exchange :: #exchange{}, key :: binary() | undefined, expires_all :: boolean()}).
+-record(forwarding, {exchange :: #exchange{}, key :: binary() | undefined, has_ttl :: boolean(), force :: boolean()}).
 -opaque forwarding() :: #forwarding{} | none.
 
-%% How a queue without consumers passes expired messages on. With Force, its TTL is no sign of a wait queue.
+%% How a queue without consumers passes expired messages on. With Force, only a letter's history can show a retry loop.
 -spec forwarding(rabbit_amqqueue:name(), Force :: boolean()) -> forwarding().
 forwarding(QName, Force) ->
     maybe
@@ -27,15 +27,16 @@ forwarding(QName, Force) ->
         false ?= try dead_letters_target:is_consumed(Q) catch _:_ -> unknown end,
 
         #forwarding{exchange = Exchange, key = setting(<<"dead-letter-routing-key">>, Q),
-                    expires_all = is_integer(setting(<<"message-ttl">>, Q)) andalso not Force}
+                    has_ttl = is_integer(setting(<<"message-ttl">>, Q)), force = Force}
     else
         _ -> none
     end.
 
 %% The application's queue for a letter that expired, and the message with the route on which it arrived there.
+%% The name is empty if several queues are possible, and the letter would block the wait queue by never expiring.
 -spec next(mc:state(), forwarding()) -> {Queue :: binary(), mc:state()} | none.
 next(_, none) -> none;
-next(Letter, #forwarding{exchange = Exchange, expires_all = ExpiresAll} = Forwarding) ->
+next(Letter, #forwarding{exchange = Exchange, has_ttl = HasTtl, force = Force} = Forwarding) ->
     Msg = forwarded(dead_letters_message:revived(Letter), Forwarding),
     Queues = [Name || #resource{name = Name} <- rabbit_exchange:route(Exchange, Msg, #{})],
     IsOfApplication = Queues -- ?CLUSTERS_QUEUES =:= Queues,
@@ -43,7 +44,8 @@ next(Letter, #forwarding{exchange = Exchange, expires_all = ExpiresAll} = Forwar
 
     case {FailedIn, Queues} of
         {[Queue], _} when IsOfApplication -> {Queue, Msg};
-        {_, [Queue]} when IsOfApplication, ExpiresAll -> {Queue, Msg};
+        {_, [Queue]} when IsOfApplication, not Force -> {Queue, Msg};
+        {_, [_, _ | _]} when IsOfApplication, not Force, not HasTtl -> {<<>>, Msg};
         _ -> none
     end.
 

@@ -11,7 +11,7 @@ import pika
 from messaging.dead_letter import DeadLetter, read
 from messaging.errors import UnavailableError
 from messaging.replay_target import PACED, Limits, Obstacle
-from messaging.retry_loop import BYPASSED
+from messaging.retry_loop import BYPASSED, WOULD_BLOCK
 from messaging.sweep import CHANGED, DRY_RUN_LOOKS_AT, Act, Outcome, SelectionError, Sweep
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.errors import Rejected, Unreachable
@@ -91,6 +91,8 @@ def _in_plugin(broker: Broker, request: Request) -> Outcome | None:
 
         if group["fate"] == "done":
             outcome.counts[group["queue"], group["reason"]] += group["count"]
+        elif group["fate"] == "no_origin" and group["queue"] and group.get("target") == "":
+            outcome.left[WOULD_BLOCK.format(group["queue"])] += group["count"]
         else:
             outcome.left[Obstacle[group["fate"].upper()].value.format(target)] += group["count"]
 

@@ -1,23 +1,22 @@
 """`rabbitmq-ec2 dead-letters` and the library's command, on a broker with the plugin and on a stock one."""
 
+# ruff: noqa: F811 - tests take the imported fixtures
+
 import json
 import re
 import struct
 import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from itertools import count, product
+from itertools import product
 
 import pika
 import pytest
-from typer.testing import CliRunner
 
 from messaging.queue_pages import WINDOW
 from messaging.queue_probe import QueueProbe
 from messaging.sweep import Act, SelectionError, Sweep
-from rabbitmq_ec2.cluster.limits import DEAD_LETTER, HOLDING_QUEUES
-from rabbitmq_ec2.operations.dead_letters import commands
-from tests.lab.apart.brokers import broker_image, plain_brokers
+from rabbitmq_ec2.cluster.limits import DEAD_LETTER
 from tests.lab.apart.combinations.letter_tools import (
     Tool,
     await_ready,
@@ -30,12 +29,13 @@ from tests.lab.apart.combinations.letter_tools import (
     ready,
     with_queue,
 )
+from tests.lab.apart.letter_fixtures import NUMBERS, channel, letters, only, ours, run, stock, tool  # noqa: F401 - fixtures
 from tests.lab.apart.values.encoding import uint
-from tests.lab.apart.values.team import Team, broker_with_all_protocols
+from tests.lab.apart.values.team import Team
 
 pytestmark = pytest.mark.lab
 
-NUMBERS = count()
+CLUSTERS = (84, 85)
 PARTS = {
     "amqp091": {"header": {"own": "1"}, "property": {"message-id": "m", "expiration": "600000", "priority": b"\7"}},
     "amqp10": {
@@ -47,60 +47,6 @@ PARTS = {
     "mqtt": {"property": {"response-topic": "a/b", "correlation-data": struct.pack(">I", 2**32 - 1)}},
     "stomp": {"header": {"own": "1", "content-type": "text/plain"}},
 }
-
-
-@pytest.fixture(scope="module")
-def ours(tmp_path_factory):
-    with broker_with_all_protocols(tmp_path_factory.mktemp("ours"), cluster=84) as broker:
-        yield broker
-
-
-@pytest.fixture(scope="module")
-def stock(tmp_path_factory):
-    with plain_brokers(broker_image(), tmp_path_factory.mktemp("stock"), 1, plugins=(), cluster=85) as broker:
-        yield broker
-
-
-@pytest.fixture(params=["operator ours", "operator stock", "library stock"])
-def tool(request):
-    name, kind = request.param.split()
-    tool = Tool(name, request.getfixturevalue(kind), f"team{next(NUMBERS)}")
-    tool.brokers.api("PUT", f"vhosts/{tool.vhost}", {})
-    with tool.channel() as channel:
-        channel.exchange_declare(DEAD_LETTER, "fanout", durable=True, arguments=HOLDING_QUEUES[DEAD_LETTER])
-        channel.queue_declare(DEAD_LETTER, durable=True)
-        channel.queue_bind(DEAD_LETTER, DEAD_LETTER)
-    return tool
-
-
-@pytest.fixture
-def channel(tool):
-    with tool.channel() as opened:
-        yield opened
-
-
-@pytest.fixture
-def run(tool, monkeypatch):
-    monkeypatch.setattr(commands, "find_environment", lambda _: None)
-    monkeypatch.setattr(commands, "Deployment", lambda _: None)
-    monkeypatch.setattr(commands, "broker_of", lambda _: tool.api())
-    monkeypatch.setattr(commands, "amqp_parameters", lambda *_: tool.parameters())
-
-    def run(command, *options):
-        return CliRunner().invoke(commands.dead_letter_commands, [command, tool.vhost, *options])
-
-    return run
-
-
-def only(*tools):
-    return pytest.mark.parametrize("tool", tools, indirect=True)
-
-
-def letters(channel, number, arguments=None):
-    names = [str(each) for each in range(number)]
-    make_letters(channel, "orders", names)
-    channel.queue_declare("orders", durable=True, arguments=arguments)
-    return names
 
 
 def test_a_purge_deletes_what_was_shown_although_urgent_letters_arrive(tool, channel):
@@ -362,63 +308,6 @@ def test_a_limited_replay_gets_past_letters_that_have_no_queue(tool, channel, ru
 
     assert [run("replay", f"--limit={limit}", "--yes").exit_code for limit in (1, 2)] == [0, 1]
     assert (ready(channel, "orders"), ready(channel, DEAD_LETTER)) == (2, 71)
-
-
-def forwarding(exchange, key):
-    return {"x-dead-letter-exchange": exchange, "x-dead-letter-routing-key": key}
-
-
-def park(channel, names, *, rejects):
-    """Each message passes `wait` once, and the consumer of `work` then gives up on it."""
-    for name in names:
-        channel.basic_publish("", "work" if rejects else "wait", b"", pika.BasicProperties(message_id=name))
-        if rejects:
-            channel.basic_reject(channel.basic_get("work")[0].delivery_tag, requeue=False)
-        await_ready(channel, "work", 1)
-        channel.basic_publish(DEAD_LETTER, "", b"", channel.basic_get("work", auto_ack=True)[1])
-
-
-@pytest.mark.parametrize(("exchange", "rejects"), [("", True), ("", False), ("amq.fanout", True)])
-def test_parked_letters_return_to_their_consumers_queue_as_far_as_it_has_room(tool, channel, exchange, rejects):
-    channel.queue_declare("work", durable=True, arguments=forwarding("", "wait") | {"x-max-length": 2})
-    channel.queue_declare("wait", durable=True, arguments=forwarding(exchange, "work") | {"x-message-ttl": 10})
-    channel.queue_declare("audit", durable=True)
-    channel.queue_bind("work", "amq.fanout")
-    park(channel, "abc", rejects=rejects)
-    channel.queue_bind("audit", "amq.fanout")
-
-    for apply in (False, True):
-        outcome = tool(Act.REPLAY, apply=apply)
-        assert (outcome.counts, outcome.left) == ({("wait", "expired"): 2}, {"queue work refuses: it is full": 1})
-        assert "passes expired messages on to work" in str(outcome.notes)
-
-    received = drained(channel, "work")
-    routes = {(sent.headers.get("x-retry-exchange", method.exchange), method.routing_key) for method, sent in received}
-    assert (ids(received), routes) == (["a", "b"], {(exchange, "work")})
-    assert (ids(drained(channel, DEAD_LETTER)), ready(channel, "audit")) == (["c"], 0)
-
-
-@pytest.mark.parametrize("route", [(DEAD_LETTER, ""), ("", DEAD_LETTER)])
-def test_a_queue_that_expires_messages_into_the_dead_letters_is_no_wait_queue(tool, channel, route):
-    channel.queue_declare("first", durable=True, arguments=forwarding("", "second"))
-    channel.queue_declare("second", durable=True, arguments=forwarding(*route) | {"x-message-ttl": 10})
-    channel.basic_publish("", "first", b"")
-    channel.basic_reject(channel.basic_get("first")[0].delivery_tag, requeue=False)
-    await_ready(channel, DEAD_LETTER, 1)
-
-    [why] = tool(Act.REPLAY, apply=True).left
-    assert why.startswith("it could expire in queue second")
-
-
-def test_a_queue_with_a_consumer_is_no_wait_queue(tool, channel):
-    channel.queue_declare("overdue", durable=True)
-    channel.queue_declare("orders", durable=True, arguments=forwarding("", "overdue") | {"x-message-ttl": 60_000})
-    deaths = {"x-death": [{"queue": "orders", "reason": "expired", "routing-keys": ["orders"]}]}
-    channel.basic_publish(DEAD_LETTER, "", b"", pika.BasicProperties(message_id="late", headers=deaths))
-
-    with consuming(tool, "orders") as received:
-        tool(Act.REPLAY, apply=True)
-    assert ids(received) == ["late"]
 
 
 @only("operator ours")

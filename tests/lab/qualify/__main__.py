@@ -49,7 +49,7 @@ BROKER_TESTS = {
     "queue semantics": ("test_queue_semantics.py",),
     "team limits": ("test_team_limits.py",),
     "backups": ("test_message_backup.py",),
-    "replay and purge": ("test_dead_letter_commands.py",),
+    "replay and purge": ("test_dead_letter_commands.py", "test_dead_letter_retry_loops.py"),
     "migration": (
         "test_migration_inlets.py",
         "test_migration_shovels.py::test_a_busy_shovel_that_pauses_or_is_removed_repeats_no_message",

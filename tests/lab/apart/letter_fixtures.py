@@ -1,0 +1,72 @@
+"""Each dead-letter command in a new virtual host, on two brokers whose numbers are the test module's `CLUSTERS`."""
+
+from itertools import count
+
+import pytest
+from typer.testing import CliRunner
+
+from rabbitmq_ec2.cluster.limits import DEAD_LETTER, HOLDING_QUEUES
+from rabbitmq_ec2.operations.dead_letters import commands
+from tests.lab.apart.brokers import broker_image, plain_brokers
+from tests.lab.apart.combinations.letter_tools import (
+    Tool,
+    make_letters,
+)
+from tests.lab.apart.values.team import broker_with_all_protocols
+
+NUMBERS = count()
+
+
+@pytest.fixture(scope="module")
+def ours(request, tmp_path_factory):
+    with broker_with_all_protocols(tmp_path_factory.mktemp("ours"), cluster=request.module.CLUSTERS[0]) as broker:
+        yield broker
+
+
+@pytest.fixture(scope="module")
+def stock(request, tmp_path_factory):
+    cluster = request.module.CLUSTERS[1]
+    with plain_brokers(broker_image(), tmp_path_factory.mktemp("stock"), 1, plugins=(), cluster=cluster) as broker:
+        yield broker
+
+
+@pytest.fixture(params=["operator ours", "operator stock", "library stock"])
+def tool(request):
+    name, kind = request.param.split()
+    tool = Tool(name, request.getfixturevalue(kind), f"team{next(NUMBERS)}")
+    tool.brokers.api("PUT", f"vhosts/{tool.vhost}", {})
+    with tool.channel() as channel:
+        channel.exchange_declare(DEAD_LETTER, "fanout", durable=True, arguments=HOLDING_QUEUES[DEAD_LETTER])
+        channel.queue_declare(DEAD_LETTER, durable=True)
+        channel.queue_bind(DEAD_LETTER, DEAD_LETTER)
+    return tool
+
+
+@pytest.fixture
+def channel(tool):
+    with tool.channel() as opened:
+        yield opened
+
+
+@pytest.fixture
+def run(tool, monkeypatch):
+    monkeypatch.setattr(commands, "find_environment", lambda _: None)
+    monkeypatch.setattr(commands, "Deployment", lambda _: None)
+    monkeypatch.setattr(commands, "broker_of", lambda _: tool.api())
+    monkeypatch.setattr(commands, "amqp_parameters", lambda *_: tool.parameters())
+
+    def run(command, *options):
+        return CliRunner().invoke(commands.dead_letter_commands, [command, tool.vhost, *options])
+
+    return run
+
+
+def only(*tools):
+    return pytest.mark.parametrize("tool", tools, indirect=True)
+
+
+def letters(channel, number, arguments=None):
+    names = [str(each) for each in range(number)]
+    make_letters(channel, "orders", names)
+    channel.queue_declare("orders", durable=True, arguments=arguments)
+    return names

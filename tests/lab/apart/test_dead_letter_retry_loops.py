@@ -1,0 +1,120 @@
+"""Where both commands replay a letter that last died by expiring."""
+
+# ruff: noqa: F811 - tests take the imported fixtures
+
+import pika
+import pytest
+
+from messaging.retry_loop import WOULD_BLOCK
+from messaging.sweep import Act
+from rabbitmq_ec2.cluster.limits import DEAD_LETTER
+from tests.lab.apart.combinations.letter_tools import (
+    await_ready,
+    consuming,
+    drained,
+    ids,
+    ready,
+)
+from tests.lab.apart.letter_fixtures import channel, ours, stock, tool  # noqa: F401 - fixtures
+
+pytestmark = pytest.mark.lab
+
+CLUSTERS = (92, 93)
+
+
+def forwarding(exchange, key):
+    return {"x-dead-letter-exchange": exchange, "x-dead-letter-routing-key": key}
+
+
+def park(channel, names, *, rejects, expiration=None):
+    """Each message passes `wait` once, and the consumer of `work` then gives up on it."""
+    for name in names:
+        properties = pika.BasicProperties(message_id=name, expiration=expiration)
+        channel.basic_publish("", "work" if rejects else "wait", b"", properties)
+        if rejects:
+            channel.basic_reject(channel.basic_get("work")[0].delivery_tag, requeue=False)
+        await_ready(channel, "work", 1)
+        channel.basic_publish(DEAD_LETTER, "", b"", channel.basic_get("work", auto_ack=True)[1])
+
+
+@pytest.mark.parametrize(("exchange", "rejects"), [("", True), ("", False), ("amq.fanout", True)])
+def test_parked_letters_return_to_their_consumers_queue_as_far_as_it_has_room(tool, channel, exchange, rejects):
+    channel.queue_declare("work", durable=True, arguments=forwarding("", "wait") | {"x-max-length": 2})
+    channel.queue_declare("wait", durable=True, arguments=forwarding(exchange, "work") | {"x-message-ttl": 10})
+    channel.queue_declare("audit", durable=True)
+    channel.queue_bind("work", "amq.fanout")
+    park(channel, "abc", rejects=rejects)
+    channel.queue_bind("audit", "amq.fanout")
+
+    for apply in (False, True):
+        outcome = tool(Act.REPLAY, apply=apply)
+        assert (outcome.counts, outcome.left) == ({("wait", "expired"): 2}, {"queue work refuses: it is full": 1})
+        assert "passes expired messages on to work" in str(outcome.notes)
+
+    received = drained(channel, "work")
+    routes = {(sent.headers.get("x-retry-exchange", method.exchange), method.routing_key) for method, sent in received}
+    assert (ids(received), routes) == (["a", "b"], {(exchange, "work")})
+    assert (ids(drained(channel, DEAD_LETTER)), ready(channel, "audit")) == (["c"], 0)
+
+
+@pytest.mark.parametrize("route", [(DEAD_LETTER, ""), ("", DEAD_LETTER)])
+def test_a_queue_that_expires_messages_into_the_dead_letters_is_no_wait_queue(tool, channel, route):
+    channel.queue_declare("first", durable=True, arguments=forwarding("", "second"))
+    channel.queue_declare("second", durable=True, arguments=forwarding(*route) | {"x-message-ttl": 10})
+    channel.basic_publish("", "first", b"")
+    channel.basic_reject(channel.basic_get("first")[0].delivery_tag, requeue=False)
+    await_ready(channel, DEAD_LETTER, 1)
+
+    [why] = tool(Act.REPLAY, apply=True).left
+    assert why.startswith("it could expire in queue second")
+
+
+def test_a_queue_with_a_consumer_is_no_wait_queue(tool, channel):
+    channel.queue_declare("overdue", durable=True)
+    channel.queue_declare("orders", durable=True, arguments=forwarding("", "overdue") | {"x-message-ttl": 60_000})
+    deaths = {"x-death": [{"queue": "orders", "reason": "expired", "routing-keys": ["orders"]}]}
+    channel.basic_publish(DEAD_LETTER, "", b"", pika.BasicProperties(message_id="late", headers=deaths))
+
+    with consuming(tool, "orders") as received:
+        tool(Act.REPLAY, apply=True)
+    assert ids(received) == ["late"]
+
+
+def retry_once_more(channel):
+    channel.basic_publish("", "wait", b"", pika.BasicProperties(message_id="later", expiration="10"))
+
+
+def test_a_letter_with_its_own_ttl_returns_to_its_consumer_and_blocks_no_retry(tool, channel):
+    channel.queue_declare("work", durable=True)
+    channel.queue_declare("wait", durable=True, arguments=forwarding("", "work"))
+    park(channel, "a", rejects=False, expiration="10")
+
+    assert not tool(Act.REPLAY, apply=True).left
+    assert ids(drained(channel, "work")) == ["a"]
+
+    retry_once_more(channel)
+    await_ready(channel, "work", 1)
+
+
+def test_a_letter_with_its_own_ttl_stays_if_several_consumers_could_have_parked_it(tool, channel):
+    channel.queue_declare("wait", durable=True, arguments=forwarding("amq.fanout", "work"))
+    for queue in ("work", "audit"):
+        channel.queue_declare(queue, durable=True)
+        channel.queue_bind(queue, "amq.fanout")
+    park(channel, "a", rejects=False, expiration="10")
+
+    for apply in (False, True):
+        assert tool(Act.REPLAY, apply=apply).left == {WOULD_BLOCK.format("wait"): 1}
+
+    retry_once_more(channel)
+    await_ready(channel, "work", 1)
+    assert (ids(drained(channel, "work")), ids(drained(channel, DEAD_LETTER))) == (["later"], ["a"])
+
+
+def test_a_letter_that_expired_while_its_consumer_was_down_returns_to_its_queue(tool, channel):
+    channel.queue_declare("orders", durable=True, arguments={"x-dead-letter-exchange": DEAD_LETTER})
+    channel.basic_publish("", "orders", b"", pika.BasicProperties(message_id="late", expiration="10"))
+    await_ready(channel, DEAD_LETTER, 1)
+
+    assert not tool(Act.REPLAY, apply=True).left
+    assert ids(drained(channel, "orders")) == ["late"]
