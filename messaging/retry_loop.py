@@ -12,10 +12,13 @@ from messaging.properties import text
 from messaging.queue_pages import Delivered
 from messaging.replay_target import Limits
 
-BYPASSED = "queue {} has no consumer and passes expired messages on to {}, so its letters go there directly"
+BYPASSED = (
+    "queue {} has no consumer and passes expired messages on to {}, so its letters go there directly. If it is not a "
+    "retry loop's wait queue, start its consumer before you replay"
+)
 WOULD_BLOCK = (
     "it would never expire in queue {}, and so block it if that is a wait queue: have the application publish it "
-    "again. If it is an ordinary queue, start its consumer"
+    "again. If it is an ordinary queue, start its consumer, or force only its messages if it is polled"
 )
 
 

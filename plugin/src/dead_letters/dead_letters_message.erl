@@ -3,7 +3,7 @@
 -include_lib("rabbit/include/mc.hrl").
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
--export([origin/1, failed_in/1, fingerprint/1, revived/1, preview/1]).
+-export([origin/1, was_published/1, failed_in/1, fingerprint/1, revived/1, preview/1]).
 -export_type([fingerprint/0]).
 
 -type fingerprint() :: <<_:128>>.
@@ -20,13 +20,15 @@ origin(Msg) ->
     {Origin, _, _} = last_death(Msg),
     Origin.
 
-%% The queues whose consumers have failed on the message.
+%% Whether a client put the letter into its queue, and not this broker.
+-spec was_published(mc:state()) -> boolean().
+was_published(Msg) -> deaths(Msg) =:= [].
+
+%% The queues whose consumers have failed on a published letter.
 -spec failed_in(mc:state()) -> [binary()].
 failed_in(Msg) ->
-    Recorded = [{Queue, atom_to_binary(Reason)} || {{Queue, Reason}, _} <- deaths(Msg)],
-    Published = [{text(<<"queue">>, Death), text(<<"reason">>, Death)}
-                 || {<<"x-death">>, array, Deaths} <- headers(Msg), {table, Death} <- Deaths],
-    [Queue || {Queue, Reason} <- Recorded ++ Published, lists:member(Reason, [<<"rejected">>, <<"delivery_limit">>])].
+    [text(<<"queue">>, Death) || {<<"x-death">>, array, Deaths} <- headers(Msg), {table, Death} <- Deaths,
+                                 lists:member(text(<<"reason">>, Death), [<<"rejected">>, <<"delivery_limit">>])].
 
 %% The same in the log and in a delivery. Letters share one only if they are equal, down to the millisecond of their death.
 -spec fingerprint(mc:state()) -> fingerprint().

@@ -171,7 +171,7 @@ destination({Queue, <<"expired">>}, Letter, #sweep{request = #{queue := QName, f
                      #{Queue := Found} -> Found;
                      _ -> dead_letters_retry:forwarding(rabbit_misc:r(QName, queue, Queue), Force)
                  end,
-    Destination = case dead_letters_retry:next(Letter, Forwarding) of
+    Destination = case dead_letters_message:was_published(Letter) andalso dead_letters_retry:next(Letter, Forwarding) of
                       {To, _} = Next when To =/= Queue, To =/= QName#resource.name -> Next;
                       _ -> {Queue, dead_letters_message:revived(Letter)}
                   end,

@@ -15,7 +15,7 @@ from tests.lab.apart.combinations.letter_tools import (
     ids,
     ready,
 )
-from tests.lab.apart.letter_fixtures import channel, ours, stock, tool  # noqa: F401 - fixtures
+from tests.lab.apart.letter_fixtures import channel, only, ours, stock, tool  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.lab
 
@@ -118,3 +118,17 @@ def test_a_letter_that_expired_while_its_consumer_was_down_returns_to_its_queue(
 
     assert not tool(Act.REPLAY, apply=True).left
     assert ids(drained(channel, "orders")) == ["late"]
+
+
+@only("operator ours")
+def test_a_dead_letter_exchange_that_was_changed_later_makes_no_wait_queue(tool, channel):
+    channel.queue_declare("orders", durable=True, arguments={"x-dead-letter-exchange": DEAD_LETTER})
+    channel.basic_publish("", "orders", b"", pika.BasicProperties(message_id="late", expiration="10"))
+    await_ready(channel, DEAD_LETTER, 1)
+
+    channel.queue_delete("orders")
+    channel.queue_declare("failed", durable=True)
+    channel.queue_declare("orders", durable=True, arguments=forwarding("", "failed"))
+
+    tool(Act.REPLAY, apply=True)
+    assert (ids(drained(channel, "orders")), ready(channel, "failed")) == (["late"], 0)
