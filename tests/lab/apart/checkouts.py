@@ -81,6 +81,7 @@ def deployed(commit, directory, name, port, change=lambda settings: None):
     checkouts = Checkouts(commit, directory, name, port)
     change(checkouts.settings)
     checkouts.save(checkouts.old)
+    checkouts.save(checkouts.new)
     if commit == FIRST:
         # Its role names the stack by id while its nodes signal by name, which today's lab refuses.
         role = checkouts.old / "stacks/permissions.py"
