@@ -48,6 +48,10 @@ class Pattern:
 ROUTINE = (
     # /api/nodes fails while a node starts.
     Pattern("cowboy_stream_h|request process", r"function.clause.*rabbit_mgmt_wm_(nodes.all_nodes_raw|node.find_type)"),
+    # The failure detector times out while a starting node loads its modules. It has no watchers to forget yet.
+    Pattern(
+        r"server aten_detector terminating \*\* When Server state", r"\{timeout, ?\{gen_server,call, ?\[aten_sink,"
+    ),
     # A management request waits for a node that is lost.
     Pattern("request process", "^noconnection$"),
     # A closing connection gives up on a channel that is waiting.
@@ -99,6 +103,7 @@ _PROCESS = re.compile(
     r"(?ms)^ *(?:initial call|registered_name|supervisor): [^\n]*|^ *offender: .*"
     r"|\A\*\* [^\n]*|\ARanch listener .*?(?= exit with|\Z)"
     r"|^\*\* When Server state == \{state,\s*\{<[\d.]+>,\w+\}"  # a supervisor's state begins with its name
+    r"|^\*\* When Server state == \{state,#Ref<[\d.]+>,[\d.,\s]+#\{\},\s*#\{\}\}"  # an unused failure detector
     r"|\AError in process .*"  # only its stack trace says what such a process is
 )
 _REASON = re.compile(
