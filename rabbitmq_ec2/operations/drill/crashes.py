@@ -22,6 +22,7 @@ class Pattern:
     `process` is searched in the initial call, the registered name, and the supervisor's name and child specification.
     `reason` is searched in the exit reason and its stack trace. Neither sees a process's state or messages. For a crash
     in the plugin, one of them must name the module. `loops`: whether a crash loop is expected too.
+    As an exception, `process` sees the failure detector's state if that is empty.
 
     Raises ValueError if an expression fits any crash.
     """
@@ -103,7 +104,7 @@ _PROCESS = re.compile(
     r"(?ms)^ *(?:initial call|registered_name|supervisor): [^\n]*|^ *offender: .*"
     r"|\A\*\* [^\n]*|\ARanch listener .*?(?= exit with|\Z)"
     r"|^\*\* When Server state == \{state,\s*\{<[\d.]+>,\w+\}"  # a supervisor's state begins with its name
-    r"|^\*\* When Server state == \{state,#Ref<[\d.]+>,[\d.,\s]+#\{\},\s*#\{\}\}"  # an unused failure detector
+    r"|^\*\* When Server state == \{state,#Ref<[\d.]+>,[\d.,\s]+#\{\},\s*#\{\}\}"  # aten without watchers
     r"|\AError in process .*"  # only its stack trace says what such a process is
 )
 _REASON = re.compile(

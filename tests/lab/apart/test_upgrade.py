@@ -168,7 +168,7 @@ def open_rotation(checkouts):
 @contextmanager
 def deployed_and_used(release, directory):
     """The last release also has an open rotation and a migration under way, which are finished after the context."""
-    if release != ROLLING[-1]:
+    if release[:7] != ROLLING[-1][:7]:
         with deployed(release, directory, NAME, 4590) as checkouts:
             yield checkouts
         return
