@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -74,6 +75,16 @@ class OldBrokers(Brokers):
                 stdout=output,
                 stderr=output,
             )
+
+    def wait(self, limit: float = 120) -> None:
+        """RabbitMQ 3 lists a booting node as running, but a policy that is set then puts no mirror on it."""
+        deadline = time.monotonic() + limit
+        super().wait(limit)
+        for number in self.processes:
+            output = self.root / f"b{number}/output"
+            while b"Server startup complete" not in output.read_bytes():
+                assert time.monotonic() < deadline, f"a broker has not booted after {limit} s: see {output}"
+                time.sleep(0.3)
 
     def api(self, *arguments, **options):
         ended = [number for number, process in self.processes.items() if process.poll() is not None]
