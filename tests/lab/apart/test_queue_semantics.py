@@ -51,6 +51,11 @@ def management(broker):
     return Broker(partial(loopback.request, port=broker.port(API), login=("guest", "guest")))
 
 
+def queue_names(api, vhost="%2F"):
+    """Poll this to see a queue expire. RabbitMQ's request for a single queue crashes if that is deleted meanwhile."""
+    return {queue["name"] for queue in api.get(f"queues/{vhost}?disable_stats=true&columns=name")}
+
+
 def declare(channel, queue, arguments=None):
     return channel.queue_declare(queue, durable=True, arguments=arguments).method
 
@@ -103,7 +108,7 @@ def test_redeclaring_renews_the_lease_and_an_idle_queue_still_expires(broker, ch
             assert declare(channel, queue, arguments).consumer_count == 0
             assert send(channel, queue) == 1
         time.sleep(0.3)
-    eventually(lambda: not any(management(broker).has(f"queues/%2F/{queue}?disable_stats=true") for queue in queues))
+    eventually(lambda: queue_names(management(broker)).isdisjoint(queues))
     assert depth(channel, name) == 40
 
 

@@ -8,6 +8,7 @@ from rabbitmq_ec2.operations.backup import commands, transfer
 from tests.lab.apart import test_restore_delivery
 from tests.lab.apart.brokers import broker_image, plain_brokers
 from tests.lab.apart.test_message_backup import declare_delays, drain, numbered, publish
+from tests.lab.apart.test_queue_semantics import queue_names
 from tests.lab.ordinary_applications import queue, to
 from tests.lab.test_ordinary_applications import polls
 from tests.unit.operations.backup.printed import follow
@@ -57,7 +58,7 @@ def test_the_remedy_for_a_full_queue_does_not_refill_an_expired_delay_queue(team
 
     output = team.run("--messages", code=4)
     assert team.received("jobs", 10) == numbered(10)
-    assert any(not team.api.has(f"queues/{team.vhost}/delay") for _ in polls())
+    assert any("delay" not in queue_names(team.api, team.vhost) for _ in polls())
 
     with team.channel() as channel:
         received = drain(channel, "full")

@@ -14,7 +14,7 @@ from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
 from rabbitmq_ec2.node.reconcile.run import Run
 from tests.lab.apart.brokers import AMQP, broker_image, plain_brokers
 from tests.lab.apart.combinations.wire import Wire
-from tests.lab.apart.test_queue_semantics import depth, drain, eventually, management, send, set_policy
+from tests.lab.apart.test_queue_semantics import depth, drain, eventually, management, queue_names, send, set_policy
 from tests.lab.ordinary_applications import queue
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("safeguard queues")]
@@ -269,7 +269,7 @@ def test_a_successor_with_the_same_tag_outlives_a_timeout_that_was_on_its_way(br
 
 def test_a_queue_does_not_expire_while_its_worker_outlasts_the_timeout(broker, channel, name):
     def exists(queue):
-        return management(broker).has(f"queues/%2F/{queue}?disable_stats=true")
+        return queue in queue_names(management(broker))
 
     queue(channel, name, expires=3000)
     worker = channel.connection.channel()
