@@ -53,9 +53,15 @@ def assert_stays_connected(channel):
     assert channel.connection.channel().is_open
 
 
-def assert_is_disconnected(channel, meanwhile=lambda: None):
-    with pytest.raises(ConnectionClosedByBroker, match="a consumer timed out and did not consume again"):
+def assert_is_disconnected(channel, meanwhile=lambda: None, after=lambda: None):
+    """`after` ends the last job that the broker waits for, so the connection can close before that call returns."""
+
+    def work():
+        after()
         eventually(lambda: channel.connection.process_data_events(0) or meanwhile(), 60)
+
+    with pytest.raises(ConnectionClosedByBroker, match="a consumer timed out and did not consume again"):
+        work()
 
 
 def a_silent_worker_is_reported_and_disconnected_after_its_job(broker, channel, name):
@@ -86,7 +92,7 @@ def a_channel_that_is_never_idle_is_disconnected(_broker, channel, name):
     assert_is_disconnected(channel, overlap_jobs)
 
 
-def a_job_on_another_channel_may_finish_and_commit(_broker, channel, name):
+def a_job_on_another_channel_may_finish_and_commit(broker, channel, name):
     other = channel.connection.channel()
     [job] = start_other_job(other, name)
     other.tx_select()
@@ -94,20 +100,22 @@ def a_job_on_another_channel_may_finish_and_commit(_broker, channel, name):
     channel.basic_ack(start_slow_job(channel, name))
     assert_stays_connected(channel)
 
-    other.tx_commit()
-    assert_is_disconnected(channel)
+    assert_is_disconnected(channel, after=other.tx_commit)
+    with broker.channel() as returned:
+        eventually(lambda: not returned.queue_declare(f"{name}.other", passive=True).method.consumer_count)
+        assert depth(returned, f"{name}.other") == 0
 
 
 def automatic_acknowledgments_count_as_running_jobs_only_on_a_durable_queue(_broker, channel, name):
     consume(channel, channel.queue_declare("", durable=True, exclusive=True).method.queue, auto_ack=True)
     consume(channel, "amq.rabbitmq.reply-to", auto_ack=True)
-    with channel.connection.channel() as other:
-        queue(other, f"{name}.other")
-        consume(other, f"{name}.other", auto_ack=True)
-        channel.basic_ack(start_slow_job(channel, name))
-        assert_stays_connected(channel)
+    other = channel.connection.channel()
+    queue(other, f"{name}.other")
+    consume(other, f"{name}.other", auto_ack=True)
+    channel.basic_ack(start_slow_job(channel, name))
+    assert_stays_connected(channel)
 
-    assert_is_disconnected(channel)
+    assert_is_disconnected(channel, after=other.close)
 
 
 def consumers_of_other_queues_or_connections_are_no_successors(broker, channel, name):
