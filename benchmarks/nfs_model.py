@@ -1,6 +1,5 @@
 """Gives a lab the latency of the default storage."""
 
-import tempfile
 from pathlib import Path
 
 from benchmarks.progress import say
@@ -8,9 +7,11 @@ from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.drill.cluster import WatchedCluster
 from rabbitmq_ec2.operations.drill.faults.file_system import require_nfs
 
+LOGS = Path("drill-report/nfs-model").resolve()
+
 
 def use_nfs_model(deployment: Deployment) -> None:
     """Replaces the instances, unless they use the model already or the cluster is on EBS."""
     if deployment.environment.efs:
-        with tempfile.TemporaryDirectory() as logs, WatchedCluster(deployment, Path(logs), say) as cluster:
+        with WatchedCluster(deployment, LOGS, say) as cluster:
             require_nfs(cluster)
