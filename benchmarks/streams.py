@@ -1,13 +1,17 @@
-"""Confirmed 100-byte messages a second and broker CPU for each: streams and AMQP, here and on stock RabbitMQ.
+"""Confirmed messages a second and broker CPU for each: streams and AMQP, here and on stock RabbitMQ.
 
     python -m benchmarks.streams --env local [--seconds 5] [--rounds 9] [--client-tls] [--skip-stock]
+                                 [--only TEXT] [--previous ENV]
 
-Needs a deployed lab with `access.protocols.stream`, a C compiler and 11 GB of disk. A round takes about 3 minutes.
+Needs a deployed lab, and for streams `access.protocols.stream`, a C compiler and 11 GB of disk.
+A round takes about 5 minutes.
+On EFS, it moves the nodes to the NFS model and leaves them there.
 Each case is a `loadtest`: three replicas, consumers that run meanwhile, and every message accounted for.
 A stream's confirm means replicated; a quorum queue's means synced too.
 
 Each round runs the hosts' brokers in three ways, in a rotating order: as this project, and as stock RabbitMQ with and
-without TLS between the nodes. Those two have neither the plugin, the agent nor the policies.
+without TLS between the nodes. Those two have neither the plugin, the agent nor the policies, and RabbitMQ's defaults.
+With `--previous`, a second lab that another release has deployed on the same kind of storage takes its turn too.
 A ratio is the geometric mean of the rounds' ratios, with its 95% confidence interval. The clients are the same in every
 run, so dividing the brokers' CPU by theirs cancels most changes in the machine's speed.
 """
@@ -22,6 +26,8 @@ from dataclasses import replace
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks import flow_control
+from benchmarks.nfs_model import use_nfs_model
 from benchmarks.progress import say
 from benchmarks.ratios import paired_ratio
 from benchmarks.stock_brokers import OURS, SETTLED_SECONDS, Hosts, patiently
@@ -39,11 +45,16 @@ from rabbitmq_ec2.settings.load import load_environment
 SIZE, MOST_MESSAGES = 100, 30_000_000
 """Three replicas of these take 10 GB. Streams are deleted after each case."""
 
+ONE_QUEUE = "AMQP, one quorum queue, 1 KiB"
+TUNED = f"{ONE_QUEUE}, soft limit 512"
+"""Only this project runs it. The other brokers keep their defaults, so it is compared with their ONE_QUEUE."""
+
 STREAMS = Plan(protocol=STREAM, messages=MOST_MESSAGES, size=SIZE, queues=3, connections=3, in_flight=20_000)
 CASES = {
     "stream": STREAMS,
     "stream, sub-entries of 100": replace(STREAMS, sub_entry_size=100, batch_size=4000, in_flight=50_000),
     "AMQP, quorum queues": Plan(messages=1_000_000, size=SIZE, queues=3, connections=3, in_flight=2000),
+    ONE_QUEUE: Plan(messages=1_000_000, size=1024, queues=1, connections=1, in_flight=2000),
 }
 
 COLUMNS = ("confirmed/s", "99 % ms", "broker µs", "client µs", "bytes", "lost", "twice")
@@ -54,10 +65,10 @@ LISTENERS = r"^(listeners|ssl_options|management\.(ssl|tcp)|stream\.(listeners|a
 KEPT = rf"{LISTENERS}|^queue_leader_locator"
 """Stock brokers also spread their leaders, or they would do other work than ours."""
 
-STOCK_WITH_TLS, STOCK = "stock with TLS", "stock"
+STOCK_WITH_TLS, STOCK, PREVIOUS = "stock with TLS", "stock", "previous release"
 
 WARM_UP_SECONDS = 1
-"""Of each case after a restart. With their setup, these outlast the loading of modules and the agent's first tasks."""
+"""Of each case in every turn. With their setup, these outlast the loading of modules and the agent's first tasks."""
 
 Samples = dict[tuple[str, str, str], list[float]]
 """One value for each round, by case, column and brokers."""
@@ -98,10 +109,16 @@ def require_brokers(deployment: Deployment, brokers: str) -> None:
     """Only this project's brokers have its plugin and policies. A run that was killed can leave the others."""
     broker = broker_of(deployment)
     found = {"x-delayed-message" in broker.exchange_types(), bool(broker.get("operator-policies", list))}
-    if found != {brokers == OURS}:
+    if found != {brokers in (OURS, PREVIOUS)}:
         raise OperationError(
             f"the brokers do not run as {brokers}", "Restore them: run with only --env and --rounds 0."
         )
+
+
+def require_plain_streams(deployment: Deployment) -> None:
+    if streams.endpoint(deployment, STREAMS) == streams.endpoint(deployment, replace(STREAMS, tls=True)):
+        name = deployment.environment.name
+        raise OperationError(f"{name} has no plain stream listener", "Use a lab that allows plaintext.")
 
 
 def warm_up(deployment: Deployment, plans: dict[str, Plan]) -> None:
@@ -125,11 +142,24 @@ def measure_cases(deployment: Deployment, brokers: str, plans: dict[str, Plan], 
         samples[name, "broker/client CPU", brokers].append(broker / client)
 
 
+def measure_turn(deployment: Deployment, brokers: str, plans: dict[str, Plan], samples: Samples) -> None:
+    warm_up(deployment, plans)
+    measure_cases(deployment, brokers, plans, samples)
+
+    if brokers == OURS and ONE_QUEUE in plans:
+        try:
+            flow_control.apply(deployment, flow_control.SOFT_LIMIT)
+            measure_cases(deployment, brokers, {TUNED: plans[ONE_QUEUE]}, samples)
+        finally:
+            flow_control.apply(deployment, flow_control.DEFAULTS)
+
+
 def summary(samples: Samples, baselines: list[str]) -> Table:
     table = Table("load", "median", OURS, *baselines, *(f"ratio to {name}" for name in baselines))
 
     for name, column in dict.fromkeys(key[:2] for key in samples):
-        ours, *others = (samples[name, column, brokers] for brokers in (OURS, *baselines))
+        ours = samples[name, column, OURS]
+        others = [samples[ONE_QUEUE if name == TUNED else name, column, brokers] for brokers in baselines]
         medians = [f"{statistics.median(values):,.2f}" if values else "" for values in (ours, *others)]
         table.add_row(name, column, *medians, *(paired_ratio(ours, other) for other in others))
     return table
@@ -143,31 +173,45 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=9, help="four times as many halve a ratio's interval")
     parser.add_argument("--client-tls", action="store_true", help="connect the clients with TLS")
     parser.add_argument("--skip-stock", action="store_true", help="restart no broker")
+    parser.add_argument("--only", default="", metavar="TEXT", help="the cases that have it in their name, such as AMQP")
+    parser.add_argument("--previous", metavar="ENV", help="a second lab, which the previous release has deployed")
     arguments = parser.parse_args()
-    deployment = Deployment(load_environment(arguments.env))
-    if streams.endpoint(deployment, STREAMS) == streams.endpoint(deployment, replace(STREAMS, tls=True)):
-        raise OperationError(f"{arguments.env} has no plain stream listener", "Use a lab that allows plaintext.")
 
-    plans = {name: replace(plan, duration=arguments.seconds, tls=arguments.client_tls) for name, plan in CASES.items()}
-    baselines = [] if arguments.skip_stock else [STOCK_WITH_TLS, STOCK]
+    cases = {name: plan for name, plan in CASES.items() if arguments.only in name}
+    if not cases:
+        parser.error(f"--only matches none of: {'; '.join(CASES)}")
+    plans = {name: replace(plan, duration=arguments.seconds, tls=arguments.client_tls) for name, plan in cases.items()}
+
+    deployment = Deployment(load_environment(arguments.env))
+    previous = Deployment(load_environment(arguments.previous)) if arguments.previous else None
+    for lab in filter(None, (deployment, previous)):
+        if any(plan.is_stream for plan in plans.values()):
+            require_plain_streams(lab)
+        use_nfs_model(lab)
+
+    stock = [] if arguments.skip_stock else [STOCK_WITH_TLS, STOCK]
+    baselines = [PREVIOUS, *stock] if previous else stock
     order, running = [OURS, *baselines], ""
     samples: Samples = defaultdict(list)
 
     try:
         for _ in range(arguments.rounds):
             for brokers in order:
-                if baselines and brokers != running:
+                if previous and brokers == PREVIOUS:
+                    measure_turn(previous, brokers, plans, samples)
+                    continue
+
+                if stock and brokers != running:
                     restart(deployment, brokers)
-                    warm_up(deployment, plans)
                     running = brokers
-                measure_cases(deployment, brokers, plans, samples)
+                measure_turn(deployment, brokers, plans, samples)
             order.insert(0, order.pop())  # the last goes first, which saves a restart
     finally:
         try:
             if samples:
                 Console(highlight=False, width=160).print(summary(samples, baselines))
         finally:  # Ctrl-C also closes a pipe
-            if baselines:
+            if stock:
                 restart(deployment, OURS)
                 Hosts(deployment).remove_stock_data()
 
