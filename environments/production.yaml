@@ -42,7 +42,7 @@ versions:
     source: https://github.com/rabbitmq/rabbitmq-server/releases/download/v{version}/rabbitmq-server-{version}-1.el8.noarch.rpm
     signing_key: rabbitmq
   erlang:
-    # 27 is the only series that 4.3 supports for clusters that will be upgraded; CVE-2026-42790 is fixed in 27.3.4.12.
+    # CVE-2026-42790 is fixed in 27.3.4.12. Open vulnerabilities and other series: docs/upgrades.md#erlang
     # The el9 build needs OpenSSL 3.5, which Amazon Linux has from 2023.11.
     version: 27.3.4.19
     source: https://github.com/rabbitmq/erlang-rpm/releases/download/v{version}/erlang-{version}-1.el9.{arch}.rpm
