@@ -62,7 +62,7 @@ def test_abort_is_safe_only_once_a_renamed_copy_has_returned(shop, source, targe
     source.api("PUT", original, {"value": value})
     with shop.consuming(source, "jobs", lambda _: "jobs", received):
         deliver(range(20))
-        until(lambda: ("/", "outbox") in look(shop.sides.source).relayed)
+        until(lambda: [one.is_relay for one in look(shop.sides.source).consumers.get(("/", "outbox"), ())] == [True])
         draft = Draft(shop.sides.source)
         draft.sample()
         assert [name for name in draft.services if name not in ("jobs", "guest")] == []
