@@ -277,7 +277,10 @@ consume(QName) ->
                 end,
     [begin
          delayed_exchange_worker:leave(element(1, Consumer)),
-         {ok, _} = quorum_compat_queue:command(Q, {remove, {?TAG, element(1, Consumer)}})
+         case quorum_compat_queue:command(Q, {remove, {?TAG, element(1, Consumer)}}) of
+             {ok, _} -> ok;
+             unavailable -> exit({shutdown, no_leader})
+         end
      end || Consumer <- maps:values(Consumers), element(2, Consumer) =:= ?TAG],
     Spec = #{no_ack => false, channel_pid => self(), limiter_pid => none, limiter_active => false,
              mode => {simple_prefetch, ?PREFETCH}, consumer_tag => ?TAG, exclusive_consume => false, args => [],

@@ -477,3 +477,31 @@ def test_nothing_is_dropped_while_the_node_does_not_know_its_exchanges(broker: B
 def test_a_worker_does_not_crash_if_its_queue_is_gone_when_it_starts_or_leaves(broker, call, result):
     gone = 'rabbit_misc:r(<<"/">>, queue, <<"amq.delayed.gone">>)'
     assert broker.evaluate(f"catch delayed_exchange_broker:{call % gone}.") == result
+
+
+STALLS_IN_A_TAKEOVER = """
+Name = rabbit_misc:r(<<"/">>, queue, <<"amq.delayed.%s">>),
+{ok, Q} = rabbit_amqqueue:lookup(Name),
+{Ra, _} = amqqueue:get_pid(Q),
+sys:suspend(delayed_exchange_manager),
+delayed_exchange_broker:consume(Name),
+sys:resume(delayed_exchange_manager),
+receive {'$gen_call', {Worker, _}, leave} -> ok end,
+sys:suspend(Ra),
+Watch = monitor(process, Worker),
+Reason = receive {'DOWN', Watch, _, _, Why} -> Why end,
+sys:resume(Ra),
+Reason.
+"""
+"""Acts as an earlier worker, which the next one asks to leave between its query and its command to the queue."""
+
+
+def test_a_worker_does_not_crash_if_its_queue_stalls_while_it_takes_over(broker: Brokers, name: str) -> None:
+    with broker.channel() as channel:
+        declare(channel, name)
+        publish(channel, name, "before", 100)
+        assert bodies(channel, name, 1) == ["before"]
+        publish(channel, name, "during", 5000)
+    assert broker.evaluate(STALLS_IN_A_TAKEOVER % name) == "{shutdown,no_leader}"
+    with broker.channel() as channel:
+        assert bodies(channel, name, 2) == ["during"]
