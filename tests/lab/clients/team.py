@@ -94,10 +94,14 @@ class Team(ExitStack):
         return Counter(self.runs.read_text().splitlines())
 
     def queues(self):
-        """The messages in each durable queue. The management API's counts would be up to 5 s old."""
+        """The messages in each durable queue. The management API's counts would be up to 5 s old.
+
+        A framework's delay queue can expire between the listing and the question for its count.
+        """
         listing = f"""[{{binary_to_list(element(4, amqqueue:get_name(Q))), Count}}
                        || Q <- rabbit_amqqueue:list(<<"{self.name}">>), amqqueue:is_durable(Q),
-                          {{messages, Count}} <- rabbit_amqqueue:info(Q, [messages])]."""
+                          {{messages, Count}} <- rabbit_misc:with_exit_handler(
+                              fun() -> [] end, fun() -> rabbit_amqqueue:info(Q, [messages]) end)]."""
         return {name: int(count) for name, count in re.findall(r'"(.+?)",\s*(\d+)', self.broker.evaluate(listing))}
 
     def messages(self):
