@@ -23,6 +23,7 @@ from rich.console import Console
 from rich.table import Table
 
 from rabbitmq_ec2.cluster.backup.archive import MESSAGES
+from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DISCARD, UNROUTABLE
 from rabbitmq_ec2.lab.hosts.host import Host
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.operations.backup.create import create_backup
@@ -95,6 +96,15 @@ def publish(deployment: Deployment, vhost: str, queue: str, sizes: Iterable[int]
             channel.basic_publish("", queue, bytes(size), pika.BasicProperties(delivery_mode=2))
 
 
+def await_standard_queues(deployment: Deployment, vhost: str) -> None:
+    """The agent declares them in every new virtual host."""
+    api, deadline = broker_of(deployment), time.monotonic() + 180
+    while not all(api.has(f"queues/{vhost}/{queue}") for queue in (DEAD_LETTER, DISCARD, UNROUTABLE)):
+        if time.monotonic() > deadline:
+            raise SystemExit(f"the agent has not declared the queues of {vhost}: see `rabbitmq-ec2 status`")
+        time.sleep(1)
+
+
 def backing_up(deployment: Deployment) -> tuple[int, int]:
     """The agent and the broker that take the backups."""
     host = max(Host.all(LabPaths.of(deployment.environment)), key=lambda one: one.spec.az)
@@ -121,9 +131,11 @@ def measure(deployment: Deployment, megabytes: int) -> dict[str, float]:
     count, (agent, broker), api = megabytes * 1_000_000 // SIZE, backing_up(deployment), broker_of(deployment)
     with Application(deployment) as application:
         vhost = application.name
+        # All other queues come first, because a new quorum queue cannot start until the backlog is in segment files.
+        await_standard_queues(deployment, vhost)
         create_backup(deployment, MESSAGES)  # postpones the scheduled one
-        fill(application, count)
         publish(deployment, vhost, "small", [SIZE] * SMALL_QUEUE)
+        fill(application, count)
         before, said = resident(broker), {}
         with peak_memory([agent, broker]) as copying:
             state = create_backup(deployment, MESSAGES, lambda line: said.update({line: time.monotonic()}))
