@@ -17,8 +17,8 @@ printf %s "$MIDDLEWARE" >"$SETTINGS.php"
 touch "$RUNS"
 tail -f "$RUNS" | sed -u 's/^done \([0-9]*\).*/received \1/' &
 php jobs/console.php messenger:setup-transports >&2
-# Workers that poll at the same interval can fall into step, and one then gets every job. These wait 0.75, 1 and 1.25 s.
-POLL_SECONDS="$((50 + 25 * FIRST_NUMBER / 1000000))e-2"
+# Workers that poll at the same interval can fall into step, and one then gets every job. These wait 0.7, 0.9 and 1.1 s.
+POLL_SECONDS="$((50 + 20 * FIRST_NUMBER / 1000000))e-2"
 while sleep 1; do php jobs/console.php messenger:consume async --sleep="$POLL_SECONDS" >&2; done &
 php absence/apps/with_symfony.php
 """
