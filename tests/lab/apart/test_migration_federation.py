@@ -138,8 +138,9 @@ def test_an_operator_can_give_up_a_backlog_of_copies(pair, tmp_path, monkeypatch
                 publish(channel, "events", range(20))
             assert shop.take(shop.source, "jobs") == list(range(20))
 
+        # `on` restarts the link. If a link loses its policy while it starts, RabbitMQ leaves its connections open.
         with monkeypatch.context() as patch:
-            patch.setattr(federation, "LIMIT_SECONDS", 0)
+            patch.setattr(federation, "LIMIT_SECONDS", 5)
             with pytest.raises(OperationError, match="delete the policy 'migration EXCHANGE'"):
                 shop.federation.on()
 
@@ -148,6 +149,9 @@ def test_an_operator_can_give_up_a_backlog_of_copies(pair, tmp_path, monkeypatch
         shop.source.api("DELETE", f"queues/{shop.vhost}/{quoted('federation: events -> new')}")
         assert shop.federation.on() == []
         assert LinkQueues(shop.sides).existing() == {}
+
+        shop.federation.off()
+        assert shop.federation.left() == []
 
 
 def test_an_application_can_declare_its_drafted_queues(pair):
