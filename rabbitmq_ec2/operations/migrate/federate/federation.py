@@ -55,6 +55,10 @@ _SEE_LOG = (
     "The target's log names the cause (addresses are tried from its nodes). Nothing is lost meanwhile; "
     "run the same command again."
 )
+_CLOSE_CONNECTIONS = (
+    "If only connections are listed, close them in the source's management UI: RabbitMQ leaves them open when a link "
+    "is removed while it starts. Otherwise, see the target's log. Then run the same command again."
+)
 _DELIVER_BACKLOG = (
     "These may be the only copies, so they are kept. If their number does not fall, look for a full queue on the "
     "target and make room in it, or see the target's log. If you know that the source's queues got the originals, you "
@@ -102,7 +106,7 @@ class Federation:
         """Let all links deliver their backlog, and remove them. Raises OperationError while anything is left."""
         self._end(self._ours())
         # Links end with their policy. An upstream removed first would leave them running.
-        self._wait(self._links, "federation links still run")
+        self._wait(self._links, "federation links still run", _CLOSE_CONNECTIONS)
 
         for item in self._upstreams():
             path = f"parameters/federation-upstream/{quoted(item['vhost'])}/{quoted(item['name'])}"

@@ -92,6 +92,14 @@ def test_a_link_that_does_not_run_is_named(monkeypatch: pytest.MonkeyPatch) -> N
         pair.federation.on()
 
 
+def test_off_says_how_to_end_a_connection_that_outlives_its_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(federation, "LIMIT_SECONDS", 0)
+    pair = Pair()
+    pair.source.lists["connections"] = [{"name": "a -> b", "user": "migration federation /"}]
+    with pytest.raises(OperationError, match=r"(?s)a link's connection a -> b.*close them in the source's management"):
+        pair.federation.off()
+
+
 def test_the_plugin_is_asked_for_before_anything_is_made() -> None:
     pair = Pair()
     pair.target.lists["nodes"] = [{"running": True, "enabled_plugins": []}]
