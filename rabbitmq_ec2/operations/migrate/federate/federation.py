@@ -56,8 +56,9 @@ _SEE_LOG = (
     "run the same command again."
 )
 _CLOSE_CONNECTIONS = (
-    "If only connections are listed, close them in the source's management UI: RabbitMQ leaves them open when a link "
-    "is removed while it starts. Otherwise, see the target's log. Then run the same command again."
+    "If another migration federates from this source, these may be its links: wait until it has ended. If not, and "
+    "only connections are listed, close them in the source's management UI, because RabbitMQ leaves them open when a "
+    "link is removed while it starts. Otherwise, see the target's log. Then run the same command again."
 )
 _DELIVER_BACKLOG = (
     "These may be the only copies, so they are kept. If their number does not fall, look for a full queue on the "
