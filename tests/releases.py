@@ -1,4 +1,4 @@
-"""The released commits, whose programs and stored data must keep working."""
+"""The released commits, whose stored data must stay readable."""
 
 import subprocess
 from pathlib import Path
@@ -17,8 +17,12 @@ RELEASES = (
     "61ab2d42",
     "d5982bcf",
     "d1ea2119",
+    "528d66da",
 )
-"""Releases 0.1 to 0.11."""
+"""Releases 0.1 to 0.12."""
+
+WITH_RECORDED_NAMES = RELEASES[:11]
+"""Releases whose every command and import path is checked. Of later ones, only what their docs show must work."""
 
 FIRST = RELEASES[0]
 

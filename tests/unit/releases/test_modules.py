@@ -8,7 +8,7 @@ from importlib import import_module
 import pytest
 
 from rabbitmq_ec2.aliases import MOVED, RENAMED, current_name
-from tests.releases import PACKAGED, PROJECT
+from tests.releases import PACKAGED, PROJECT, WITH_RECORDED_NAMES
 from tests.unit.releases.source import DISSOLVED, ON_HOSTS_ONLY, modules, read
 
 
@@ -21,10 +21,10 @@ def importable(release):
     return sorted(name for name in names - DISSOLVED if current_name(name) not in ON_HOSTS_ONLY)
 
 
-def test_every_released_module_is_loaded_once(release):
-    assert len(importable(release)) > 50
-    assert [name for name in importable(release) if current_name(name) not in modules(PROJECT)] == []
-    for name in importable(release):
+def test_every_released_module_is_loaded_once(recorded_release):
+    assert len(importable(recorded_release)) > 50
+    assert [name for name in importable(recorded_release) if current_name(name) not in modules(PROJECT)] == []
+    for name in importable(recorded_release):
         package, _, child = name.rpartition(".")
         from_package = getattr(__import__(package, fromlist=[child]), child)
         assert from_package is import_module(name) is import_module(current_name(name)), name
@@ -34,7 +34,7 @@ def test_every_released_module_is_loaded_once(release):
 def test_a_moved_module_keeps_its_functions_and_classes(checkouts):
     moved = {
         name: modules(release)[name]
-        for release in (checkouts[commit] for commit in PACKAGED)
+        for release in (checkouts[commit] for commit in PACKAGED if commit in WITH_RECORDED_NAMES)
         for name in importable(release)
         if name.startswith("rabbitmq_ec2.") and current_name(name) != name
     }

@@ -86,10 +86,10 @@ def test_released_logical_ids_and_exports_exist(checkouts, commit):
 
 
 @pytest.mark.linux
-def test_released_commands_and_flags_exist(release, monkeypatch):
+def test_released_commands_and_flags_exist(recorded_release, monkeypatch):
     monkeypatch.chdir(PROJECT)
     current = command_lines()
-    for line in (Path(__file__).with_name("commands") / f"{release.name}.txt").read_text().splitlines():
+    for line in (Path(__file__).with_name("commands") / f"{recorded_release.name}.txt").read_text().splitlines():
         command, _, flags = line.partition(":")
         assert command in current
         assert set(flags.split()) - current[command] == set(), command

@@ -75,8 +75,8 @@ def unlisted(tree):
     return sorted(f"{module}.{name}" for module, name in offered(tree) if name not in listed(module))
 
 
-def test_what_a_release_offered_is_listed(release):
-    assert unlisted(release) == [], "Add them to docs/public_api.py and run `make docs`"
+def test_what_a_release_offered_is_listed(recorded_release):
+    assert unlisted(recorded_release) == [], "Add them to docs/public_api.py and run `make docs`"
 
 
 def test_what_this_tree_offers_is_listed_and_exists():
@@ -85,10 +85,12 @@ def test_what_this_tree_offers_is_listed_and_exists():
         assert [name for name in listed(module) if not hasattr(import_module(module), name)] == [], module
 
 
-def test_what_a_release_offered_works(release):
-    existed = {(module, name) for module in modules(release) for name in listed(module)}
-    names = offered(release) | {each for each in existed if definition(release, *each) is not None}
-    names -= CHANGED if release.name == FIRST else set()
+def test_what_a_release_offered_works(recorded_release):
+    existed = {(module, name) for module in modules(recorded_release) for name in listed(module)}
+    names = offered(recorded_release) | {each for each in existed if definition(recorded_release, *each) is not None}
+    names -= CHANGED if recorded_release.name == FIRST else set()
     assert ("messaging", "Outbox") in names
-    found = [f"{module}.{name}: {why}" for module, name in sorted(names) for why in problems(release, module, name)]
+    found = [
+        f"{module}.{name}: {why}" for module, name in sorted(names) for why in problems(recorded_release, module, name)
+    ]
     assert not found, "\n".join(found)
