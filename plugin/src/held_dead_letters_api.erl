@@ -45,8 +45,16 @@ held(Q) ->
             IsSelfLoop = is_integer(Seconds) andalso SentAt =:= null andalso
                 try erpc:call(Node, ?MODULE, returns_to_itself, [Ra], ?TIMEOUT div 2) catch _:_ -> false end,
             [Item#{messages => Behind + Offered, seconds => Seconds, self_loop => IsSelfLoop,
+                   exchange => setting(<<"dead-letter-exchange">>, Q), routing_key => setting(<<"dead-letter-routing-key">>, Q),
                    sent_at => case Behind of 0 -> SentAt; _ -> null end}];
         _ -> [Item#{messages => null, seconds => null, sent_at => null}]
+    end.
+
+%% Includes an inherited exchange, which RabbitMQ's own API does not show.
+setting(Name, Q) ->
+    case rabbit_queue_type_util:args_policy_lookup(Name, fun(_Policy, Argument) -> Argument end, Q) of
+        <<Value/binary>> -> message_backup_text:escape(Value);
+        _ -> null
     end.
 
 forwarding(Ra) ->

@@ -15,6 +15,7 @@ features() ->
      {[quorum_repair], "An incomplete queue or a replica that kept crashing waits until its broker restarts."},
      {[safeguard_dead_letters, safeguard_workers], "Crashing dead-letter workers can stop dead-lettering for all teams."},
      {[safeguard_fields], "A message that another protocol cannot express closes that protocol's consumers."},
+     {[safeguard_inheritance], "A policy without a dead-letter exchange makes its queues drop dead letters."},
      {[safeguard_reconnects], "A worker that ignores basic.cancel gets no more messages after a consumer timeout."},
      {[safeguard_reports], "The crash report of a large process can exhaust the node's memory."},
      {[safeguard_watchdog], "A shared process that RabbitMQ has given up on stays down until the broker restarts."},

@@ -32,7 +32,8 @@ processes(delayed_exchange) ->
 processes(compatibility) -> [{plugin_sweeper, [policies]}];
 processes(backup) -> []; % Each request runs in processes of its own, which are linked to no other part.
 processes(budgets) -> [{vhost_budget, []}];
-processes(safeguards) -> [{safeguard_dead_letters, []}, {safeguard_watchdog, []}, {safeguard_reconnects, []}];
+processes(safeguards) ->
+    [{safeguard_dead_letters, []}, {safeguard_watchdog, []}, {safeguard_reconnects, []}, {safeguard_inheritance, []}];
 processes(temporary_queues) -> [{temporary_queues_returned, []}, {temporary_queues_absent, []}];
 processes(failover) -> [{quorum_failover, []}, {quorum_repair, []}].
 
@@ -77,7 +78,8 @@ status() ->
     case rabbit:is_booted() of
         true -> #{node => node(), parts => #{Part => state(Part) || Part <- ?PARTS}, problem => problem(?SHOWN),
                   near_delivery_limit => safeguard_redeliveries:recent(), consumer_timeouts => safeguard_timeout_reports:recent(),
-                  left_out => plugin_optional:left_out(), migration_inlets => runs(migration_inlet)};
+                  left_out => plugin_optional:left_out(), migration_inlets => runs(migration_inlet),
+                  inherits_dead_lettering => safeguard_inheritance:is_active()};
         false -> null
     end.
 

@@ -17,6 +17,7 @@
              quorum_compat_publishers, quorum_compat_queue, quorum_compat_stream, quorum_compat_tx, quorum_failover,
              quorum_names, quorum_progress, quorum_recovery, quorum_repair, quorum_status_api, quorum_votes,
              safeguard_code, safeguard_cycles, safeguard_dead_letters, safeguard_declarations, safeguard_fields,
+             safeguard_inheritance,
              safeguard_limits, safeguard_messages, safeguard_priorities, safeguard_reconnects, safeguard_redeliveries,
              safeguard_registration, safeguard_replicas, safeguard_reports, safeguard_settlements, safeguard_stomp,
              safeguard_supervisors, safeguard_timeout_reports, safeguard_timeouts,

@@ -8,12 +8,14 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import product
 from typing import Any, NamedTuple
 
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.errors import Rejected
 from rabbitmq_ec2.cluster.health import named
-from rabbitmq_ec2.cluster.limits import DISCARD, FILTER, NOT_OF_QUORUM_QUEUES, Policy
+from rabbitmq_ec2.cluster.inheritance import inheriting_nodes, with_inherited
+from rabbitmq_ec2.cluster.limits import DISCARD, FILTER, NOT_OF_QUORUM_QUEUES, QUORUM_QUEUES, Policy
 
 RUNBOOK = "docs/runbook.md#stuck-dead-letters"
 
@@ -50,6 +52,10 @@ class Held(NamedTuple):
     """If all of them have been sent and only await their confirms: since when the oldest does, in Unix milliseconds."""
     self_loop: bool | None = None
     """Whether RabbitMQ holds one because the queue is its own target. None before release 0.8."""
+    exchange: str | None = None
+    """The dead-letter exchange in effect, also if it is inherited. None before release 0.13."""
+    routing_key: str | None = None
+    """None if each letter keeps its own."""
 
     def has_waited(self, seconds: int) -> bool:
         return bool(self.messages) and (self.seconds is None or self.seconds >= seconds)
@@ -97,27 +103,46 @@ def _causes(broker: Broker, vhost: str, held: Mapping[str, Held], changes: Seque
     listed = broker.get(f"queues/{quoted(vhost)}?disable_stats=true&columns=name,arguments", list)
     queues = [queue for queue in listed if queue["name"] in held]
     policies = {kind: {one["name"]: one for one in broker.get(f"{kind}/{quoted(vhost)}", list)} for kind in KINDS}
-    before = [_exchanges(queue, policies) for queue in queues]
+    outcomes = list(product(queues, _inheritance(broker)))
+    before = [_exchanges(queue, policies, inherits=inherits) for queue, inherits in outcomes]
+
     causes: dict[str, str] = {}
     for kind, name, policy in changes:
         policies[kind].pop(name, None)
         if policy is not None:
             policies[kind][name] = policy
-        for index, queue in enumerate(queues):
-            old, new = before[index], _exchanges(queue, policies)
+        for index, (queue, inherits) in enumerate(outcomes):
+            old = before[index]
+            new = _exchanges(queue, policies, inherits=inherits)
             # The cluster's own exchanges discard expired messages, which is what a wait queue holds.
             if old not in (new, {None}) and (None in new or (new - old) & {FILTER, DISCARD}):
                 causes.setdefault(queue["name"], name)
     return causes
 
 
-def _exchanges(queue: Mapping[str, Any], policies: Mapping[str, Mapping[str, Policy]]) -> set[str | None]:
+def _inheritance(broker: Broker) -> set[bool]:
+    """Whether a queue inherits dead-lettering, on each node that may come to lead it."""
+    answers = inheriting_nodes(broker)
+    if not any(answers):
+        return {False}
+
+    # A node that is down or has no plugin gives no answer, and may run an earlier release.
+    is_complete = len(answers) >= len(broker.get("nodes?columns=name", list))
+    return set(answers) if is_complete else {True, False}
+
+
+def _exchanges(
+    queue: Mapping[str, Any], policies: Mapping[str, Mapping[str, Policy]], *, inherits: bool
+) -> set[str | None]:
     """Where the queue may dead-letter at least once. None stands for any other strategy.
 
     An argument overrides a policy, except for `overflow` (`gather_policy_config` in rabbit_quorum_queue.erl).
     """
     own = {key[2:]: value for key, value in (queue.get("arguments") or {}).items() if key.startswith("x-")}
     regular, operator = (_definitions(queue["name"], policies[kind].values()) for kind in KINDS)
+    if inherits and (default := policies["policies"].get(QUORUM_QUEUES)):
+        regular = [with_inherited(queue["name"], one, dict(default["definition"])) for one in regular]
+
     found = set()
     for policy in ({**one, **other} for one in regular for other in operator):
         settings, overflow = {**policy, **own}, {**own, **policy}.get("overflow")

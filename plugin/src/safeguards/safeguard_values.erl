@@ -4,7 +4,8 @@
 -export([args_policy_lookup/4, consume/4, settle/6]).
 
 -guards([{rabbit_queue_type_util, [args_policy_lookup/3],
-          "A TTL of centuries crashes a classic queue, and a new stream's segments do not fit its limit at first."},
+          "A policy without a dead-letter exchange makes its queues drop dead letters, a TTL of centuries crashes a "
+          "classic queue, and a new stream's segments do not fit its limit at first."},
          {rabbit_queue_type, [consume/3], "A consumer timeout of centuries is stored as it is given."},
          {rabbit_queue_type, [settle/5], "An AMQP 1.0 consumer can hide a message for good with a delivery time in the wrong unit."}]).
 
@@ -18,6 +19,11 @@
 %% The queue keeps its arguments and policies as they were given, so a redeclaration still matches.
 args_policy_lookup(Lookup, <<"stream-max-segment-size-bytes">> = Name, Resolve, Q) ->
     quorum_compat_stream:fitted(setting(Name, Lookup(Name, Resolve, Q)), Lookup(<<"max-length-bytes">>, Resolve, Q));
+args_policy_lookup(Lookup, Name, Resolve, Q) when Name =:= <<"dead-letter-exchange">>; Name =:= <<"dead-letter-strategy">> ->
+    case Lookup(Name, Resolve, Q) of
+        undefined -> safeguard_inheritance:setting(Name, Q);
+        Value -> Value
+    end;
 args_policy_lookup(Lookup, Name, Resolve, Q) -> setting(Name, Lookup(Name, Resolve, Q)).
 
 setting(<<"stream-max-segment-size-bytes">>, Size) when is_integer(Size) -> max(Size, ?SMALLEST_SEGMENT);

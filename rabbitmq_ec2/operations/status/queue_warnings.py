@@ -197,8 +197,16 @@ def _stuck_dead_letters(queue: Mapping[str, Any], letters: Mapping[tuple[str, st
     if held.self_loop:
         cause = "The queue dead-letters to itself, so RabbitMQ holds them: give it another dead-letter target"
     else:
-        cause = "Their target is missing, unbound, down, full or slow, or they are in a cycle of queues"
+        cause = f"Their target{_route(held)} is missing, unbound, down, full or slow, or they are in a cycle of queues"
     yield f"{held.messages} dead letters are waiting{fill}. {cause} ({RUNBOOK})"
+
+
+def _route(held: Held) -> str:
+    if held.exchange is None:
+        return ""
+
+    key = "" if held.routing_key is None else f", routing key {held.routing_key!r}"
+    return f" (exchange {held.exchange!r}{key})"
 
 
 def _dead_letter_share(queue: Mapping[str, Any]) -> float:

@@ -30,8 +30,9 @@ REGRESSIONS = {
     "a poison message never rests": "1 delivery_limit=low dlx=self",
     "a committed batch returns": "1 batch=channel tx=yes",
     "an acknowledged batch returns": "1 batch=connection",
+    "a policy drops dead letters": "1 delivery_limit=low policy=added foreign_policy=yes",
 }
-"""Cases that fail on release 0.7 or 0.8. Most others fail on 0.7 too, because a `basic.get` counts as a consumer."""
+"""Cases that fail on release 0.7, 0.8 or 0.12. Most others fail on 0.7, where a `basic.get` counts as a consumer."""
 
 
 def require_no_faults(brokers, combinations, directory, pytest_arguments):

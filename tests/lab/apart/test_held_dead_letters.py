@@ -62,7 +62,7 @@ def hold(broker, name, **arguments):
     ("kind", "definition", "more", "arguments", "deletes"),
     [
         ("policies", OWN, {}, {}, True),
-        ("policies", {"delayed-retry-type": "all", "delayed-retry-min": 10}, {}, {}, True),
+        ("policies", {"delayed-retry-type": "all", "delayed-retry-min": 10}, {}, {}, True),  # inherits FILTER
         ("policies", {**KEEP, "dead-letter-strategy": "at-most-once"}, {}, {}, True),
         ("policies", {**KEEP, "dead-letter-exchange": FILTER}, {}, {}, True),
         ("policies", {**KEEP, "overflow": "drop-head"}, {}, {}, False),

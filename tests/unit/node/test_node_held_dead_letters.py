@@ -28,6 +28,7 @@ def test_only_letters_that_pass_through_let_a_change_proceed(monkeypatch, readin
             "queues": [{"name": "wait", "arguments": {"x-overflow": "reject-publish"}, "messages_dlx": 3}],
             "policies": [{"name": name, **policy} for name, policy in limits.policies().items()],
             "operator-policies": [],
+            "plugin-status": [],
         }[path.split("/")[2]]
         return Answer(400 if body is None else 200, body)
 
@@ -37,3 +38,32 @@ def test_only_letters_that_pass_through_let_a_change_proceed(monkeypatch, readin
     with pytest.raises(Rejected, match="queue wait") if is_refused else nullcontext():
         held_dead_letters.require_kept(Broker(request), "shop", [change])
     assert sum(slept) <= 10
+
+
+NEW, OLD = {"inherits_dead_lettering": True}, {}
+
+
+@pytest.mark.parametrize(
+    ("nodes", "is_refused"),
+    [
+        pytest.param([NEW, NEW, NEW], False, id="all inherit"),
+        pytest.param([NEW, OLD, NEW], True, id="during a roll"),
+        pytest.param([NEW, NEW], True, id="one does not answer"),
+        pytest.param([], True, id="without the plugin"),
+    ],
+)
+def test_a_policy_without_an_exchange_may_cover_held_letters_only_if_every_node_inherits(nodes, is_refused):
+    def request(_method, path, **_):
+        bodies = {
+            "held-dead-letters": [{"vhost": "shop", "name": "jobs", "messages": 3, "seconds": 60}],
+            "queues": [{"name": "jobs", "arguments": {"x-overflow": "reject-publish"}}],
+            "policies": [{"name": name, **policy} for name, policy in limits.policies().items()],
+            "operator-policies": [],
+            "plugin-status": nodes,
+            "nodes?columns=name": [{"name": name} for name in "abc"],
+        }
+        return Answer(200, bodies[path.split("/")[2]])
+
+    policy = {"pattern": "^jobs", "apply-to": "queues", "priority": 0, "definition": {"max-length": 50_000}}
+    with pytest.raises(Rejected, match="queue jobs") if is_refused else nullcontext():
+        held_dead_letters.require_kept(Broker(request), "shop", [held_dead_letters.Change("policies", "ui", policy)])

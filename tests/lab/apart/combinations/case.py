@@ -8,7 +8,7 @@ from pika.spec import Queue
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, QUORUM_QUEUES, operator_policies
 from tests.lab.apart.brokers import AMQP
 from tests.lab.apart.combinations.clients import Client
-from tests.lab.apart.combinations.features import DEFAULT_DEAD_LETTERING, FEATURES
+from tests.lab.apart.combinations.features import FEATURES
 from tests.lab.apart.combinations.ledger import Ledger
 from tests.lab.apart.combinations.team import DEAD_ENDS, LIMITS
 from tests.lab.apart.combinations.wire import Wire
@@ -75,6 +75,8 @@ class Case:
         self.note("queue", self.queue, "in", self.team.vhost, "starts with", self.before)
         if self.has("policy", "constant", "changed", "removed"):
             self._set_policy()
+        elif self.has("foreign_policy"):
+            self.team.set_policy(self.queue, self.phase.policy_base())
 
         self.admin = self.connect()
         self.admin.open_channel()
@@ -127,4 +129,4 @@ class Case:
             self.ledger.excuse_outstanding()
 
     def _set_policy(self):
-        self.team.set_policy(self.queue, DEFAULT_DEAD_LETTERING | _policy_keys(self.phase.settings()))
+        self.team.set_policy(self.queue, self.phase.policy_base() | _policy_keys(self.phase.settings()))

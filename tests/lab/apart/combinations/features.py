@@ -26,6 +26,8 @@ def _behaviors(*values):
 
 
 DEFAULT_DEAD_LETTERING = _to(FILTER)
+UNRELATED = {"queue-leader-locator": "balanced"}
+"""Changes nothing. RabbitMQ refuses a policy without a key."""
 
 FEATURES = {
     "limit": {"no": {}, "length": {"max-length": LENGTH}, "bytes": {"max-length-bytes": LENGTH * len(BODY) + 100}},
@@ -48,6 +50,8 @@ FEATURES = {
     },
     # Without a policy, the settings are arguments. The last four happen halfway, while the queue holds messages.
     "policy": _behaviors("no", "constant", "added", "changed", "removed", "operator"),
+    # The policy is as from the management UI: it does not repeat the cluster's dead-lettering.
+    "foreign_policy": _behaviors("no", "yes"),
     "prefetch": _behaviors("no", "consumer", "global"),
     "consumer_priority": _behaviors("no", "yes"),
     "exclusive": _behaviors("no", "yes"),
@@ -104,6 +108,10 @@ class Combination:
 
     def settings(self):
         return {key: setting for name, value in self.values.items() for key, setting in FEATURES[name][value].items()}
+
+    def policy_base(self):
+        """What the queue's policy has besides the settings of the features."""
+        return UNRELATED if self.has("foreign_policy") else DEFAULT_DEAD_LETTERING
 
     def tuples(self, size):
         return set(combinations(self.values.items(), size))

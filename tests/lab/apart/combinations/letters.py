@@ -8,7 +8,7 @@ import pika
 from messaging.queue_pages import WINDOW
 from messaging.sweep import Act
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER
-from tests.lab.apart.combinations.features import BODY, DEFAULT_DEAD_LETTERING
+from tests.lab.apart.combinations.features import BODY
 from tests.lab.apart.combinations.letter_tools import Tool, await_ready, consuming, drained, ids, make_letters
 
 MANY = 270
@@ -62,7 +62,7 @@ class LettersCase:
         arguments = {key: value for key, value in settings.items() if key.startswith("x-")}
         policy = {key: value for key, value in settings.items() if key not in arguments}
         if self.combination.has("policy"):
-            self.team.set_policy(self.queue, DEFAULT_DEAD_LETTERING | policy)
+            self.team.set_policy(self.queue, self.combination.policy_base() | policy)
         else:
             arguments |= {f"x-{key}": value for key, value in policy.items()}
         self.channel.queue_declare(self.queue, durable=True, arguments=arguments)

@@ -27,6 +27,7 @@ def test_the_policy_returns_only_once_they_are_delivered(cluster, restore, broke
     held = []
     broker.get = get
     broker.list_if_offered = lambda _: held
+    broker.plugin_status = list
     cluster.definitions[section] = [{"vhost": "shop", "name": "old", **SAVED[section]}]
     cluster.back_up()
     cluster.definitions[section] = []
