@@ -39,15 +39,30 @@ def draft_teams(
     vhost: Annotated[
         str | None, typer.Option(help="With a file of one virtual host: its name. Default: the file's, or /.")
     ] = None,
+    force: Annotated[bool, typer.Option("--force", help="Draft although the limits would drop messages.")] = False,
 ) -> None:
     """Print `virtual_hosts` and `users` for an environment file. Comments list what was left out or changed.
 
     The broker is only read. Unless this project deployed it, classic queues are drafted as quorum queues.
+    Exit code 5: under the default limits, a queue would drop confirmed messages that this broker keeps.
     """
     draft = Draft(_read(source, env, user, password_file, vhost), topology=topology)
+    if draft.dropping and not force:
+        raise _would_drop(draft)
+
     print(_render(draft), end="")
     vhosts, users = map(len, draft.sections.values())
     errors.print(f"Drafted virtual hosts: {vhosts}, users: {users}. The comments list what was left out or changed.")
+
+
+def _would_drop(draft: Draft) -> OperationError:
+    queues = "; ".join(f"{', '.join(change.labels(5))} ({change.what})" for change in draft.dropping)
+    return OperationError(
+        f"under the default limits, the cluster would drop confirmed messages that this broker keeps: {queues}",
+        "Run this again with --force. Before you deploy the draft, raise the limits under `queues` of those virtual "
+        "hosts, unless the queues may lose those messages (docs/migration-topology.md#limits-that-drop-messages).",
+        ExitCode.REFUSED,
+    )
 
 
 def _read(

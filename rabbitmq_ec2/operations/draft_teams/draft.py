@@ -13,12 +13,14 @@ from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX
 from rabbitmq_ec2.operations.migrate.definitions.exact_copies import obstacle
 from rabbitmq_ec2.operations.migrate.definitions.policy_changes import (
     CLUSTER_DEFAULTS,
+    Change,
     cluster_policies,
     policy_changes,
 )
 from rabbitmq_ec2.operations.migrate.definitions.policy_matching import CLASSIC, QUORUM, STREAM, Policy, kind_of
 from rabbitmq_ec2.operations.migrate.definitions.policy_translation import TO_QUORUM, Translation, is_ours
 from rabbitmq_ec2.operations.migrate.definitions.topology import is_copied, quorum_arguments
+from rabbitmq_ec2.operations.migrate.definitions.users import unprivileged
 from rabbitmq_ec2.settings.live_settings import declarations
 from rabbitmq_ec2.settings.rules.teams import RESERVED_POLICIES, RESERVED_RESOURCES
 
@@ -44,6 +46,8 @@ class Draft:
         self._is_ours = is_ours(self._definitions)
         self._vhosts: dict[str, Any] = defaultdict(lambda: {"owner": "unknown"})
         self.notes: dict[str, list[str]] = defaultdict(list)
+        self.dropping: list[Change] = []
+        """The queues that would lose confirmed messages under the drafted settings."""
         if export.left_out:
             self.notes[_INEXACT] += export.left_out
         self._virtual_hosts()
@@ -144,6 +148,8 @@ class Draft:
         self.notes[CLUSTER_DEFAULTS] = ["policies are compared under the default `queues` settings"]
         for change in policy_changes(self._definitions, regular, operator, kinds):
             self.notes[f"To do: check the effective policy: {change.what}"] += change.labels(MAX_NAMES)
+            if change.drops:
+                self.dropping.append(change)
 
     def _resources(self) -> None:
         for kind, found in (("exchange", self._export.exchanges), ("queue", self._export.queues)):
@@ -210,6 +216,8 @@ class Draft:
                 home = max(permissions, key=lambda vhost: permissions[vhost] == _FULL_ACCESS)
                 listed = {vhost: one for vhost, one in permissions.items() if (vhost, one) != (home, _FULL_ACCESS)}
                 tags = [tag for tag in user.tags if tag and not tag.startswith(MANAGED)]
+                if not self._is_ours:
+                    tags = self._unprivileged(user.name, tags)
                 is_rotated = any(tag.startswith(MANAGED) for tag in user.tags) and user.name.endswith("-2")
                 if is_rotated:
                     self.notes["Changed: -2 is taken for the suffix that rotation adds"].append(user.name)
@@ -218,6 +226,12 @@ class Draft:
                 drafted = {"virtual_host": home, "permissions": listed, "tags": tags}
                 users[user.name[:-2] if is_rotated else user.name] = {key: v for key, v in drafted.items() if v}
         return users
+
+    def _unprivileged(self, user: str, tags: list[str]) -> list[str]:
+        kept = unprivileged(tags)
+        for tag in set(tags) - set(kept):
+            self.notes["Left out: tags that reach beyond a user's own virtual hosts"].append(f"{tag} of {user}")
+        return kept
 
     def _drop_invalid(self) -> None:
         """Repeats, because dropping a virtual host invalidates its users."""

@@ -64,7 +64,8 @@ def test_the_target_accepts_the_policies_and_applies_them_as_predicted(tmp_path)
         assert len(assert_the_oracle_is_right(source)) == len(export["queues"])
         sheet = tmp_path / "migration.yaml"
         sides = {"source": side_of(source, tmp_path), "target": side_of(target, tmp_path)}
-        sheet.write_text(yaml.safe_dump(sides | {"services": {"app": {"owner": "team", "consumes": ["pay"]}}}))
+        services = {"app": {"owner": "team", "consumes": ["pay"]}}
+        sheet.write_text(yaml.safe_dump(sides | {"services": services, "accept_drops": list(oracle.NAMES)}))
         first = json.loads(run("migrate", "topology", "--sheet", sheet, "--yes", "--json"))
         target.api("POST", "definitions", our_cluster(*VHOSTS))  # in place of the agent
         assert len(assert_the_oracle_is_right(target)) == sum(not one["auto_delete"] for one in export["queues"])
@@ -74,5 +75,6 @@ def test_the_target_accepts_the_policies_and_applies_them_as_predicted(tmp_path)
             (file := tmp_path / "one.json").write_text(
                 json.dumps(broker.api("GET", f"definitions/{quoted(VHOSTS[0])}"))
             )
-            drafted = yaml.safe_load(run("draft-teams", file, "--topology", "--vhost", "shop"))["virtual_hosts"]
+            draft = run("draft-teams", file, "--topology", "--vhost", "shop", "--force")
+            drafted = yaml.safe_load(draft)["virtual_hosts"]
             assert len(drafted["shop"]["definitions"]["exchanges"]) == len(oracle.NAMES)

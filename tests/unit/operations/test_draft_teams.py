@@ -53,6 +53,16 @@ def test_it_names_what_it_left_out_and_prints_no_secret():
     assert "SECRET" not in done.output
 
 
+def test_a_drafted_user_reaches_only_its_own_virtual_hosts(tmp_path):
+    rights = {"user": "app", "vhost": "/", "configure": ".*", "write": ".*", "read": ".*"}
+    export = {"users": [{"name": "app", "tags": "administrator,monitoring"}], "permissions": [rights]}
+    (file := tmp_path / "export.json").write_text(json.dumps(export))
+
+    draft = run(file).stdout
+    assert checked(tmp_path, draft).users["app"].tags == ["management"]
+    assert "#   administrator of app\n" in draft
+
+
 def test_a_large_export_is_drafted_without_its_topology(tmp_path):
     export = json.loads(EXPORT.read_text()) | {"queues": [{"vhost": "/", "name": f"{n:0250}"} for n in range(2500)]}
     (file := tmp_path / "large.json").write_text(json.dumps(export), encoding="utf-16")
@@ -86,7 +96,7 @@ def test_the_export_of_one_virtual_host_keeps_its_metadata_and_limits(tmp_path):
         "queues": [{"name": "untyped"}, {"name": "old", "type": "rabbit_quorum_queue"}],
     }
     (file := tmp_path / "one.json").write_text(json.dumps(export))
-    logs = checked(tmp_path, run(file, "--topology").stdout).virtual_hosts["logs"]
+    logs = checked(tmp_path, run(file, "--topology", "--force").stdout).virtual_hosts["logs"]
     assert (logs.owner, logs.default_queue_type, logs.limits) == ("Platform", "stream", {"max-connections": 5})
     assert {name: one["arguments"]["x-queue-type"] for name, one in logs.queues.items()} == {
         "old": "quorum",

@@ -22,7 +22,7 @@ from rabbitmq_ec2.operations.migrate.definitions import policy_matching
 from rabbitmq_ec2.operations.migrate.definitions.topology import compare
 from rabbitmq_ec2.settings.live_settings import declarations
 from tests.unit.operations import policy_oracle as oracle
-from tests.unit.operations.migrate.fake_definitions import DefinitionsApi
+from tests.unit.operations.migrate.fake_definitions import DefinitionsApi, migration_of
 
 SEEDS = 60
 CAPS = Queues(max_length=1_000_000, max_length_bytes=10 * 1024**3, delivery_limit=20, max_delayed_messages=1000)
@@ -41,14 +41,14 @@ def export_of(**parts):
     return {"vhosts": [{"name": "/"}]} | {kind: [] for kind in kinds} | parts
 
 
-def our_cluster(*vhosts):
+def our_cluster(*vhosts, caps=CAPS):
     """As the agent leaves it."""
     export = export_of(vhosts=[{"name": name} for name in vhosts], rabbit_version="4.3.5")
     for vhost in vhosts:
         export["policies"] += listed(vhost, limits.policies() | limits.shields())
         export["parameters"] += [
             {"vhost": vhost, "name": name, "component": "operator_policy", "value": value}
-            for name, value in limits.operator_policies(CAPS).items()
+            for name, value in limits.operator_policies(caps).items()
         ]
     return export
 
@@ -64,7 +64,7 @@ def draft(tmp_path, capsys):
 
     def run(export):
         (file := tmp_path / "export.json").write_text(json.dumps(export))
-        command.draft_teams(str(file), topology=True)
+        command.draft_teams(str(file), topology=True, force=True)
         text, named, heading = capsys.readouterr().out, defaultdict(str), ""
         for line in text.replace(r"\xe9", "é").splitlines():
             if not line.startswith("#   "):
@@ -84,7 +84,8 @@ def migrate(monkeypatch, capsys):
 
     def run(export, target=None):
         sides, api = sides_of(export, target or our_cluster("/"))
-        monkeypatch.setattr(topology_command, "open_sheet", lambda _: (None, sides))
+        migration = migration_of(accept_drops=tuple(one["name"] for one in export["queues"]))
+        monkeypatch.setattr(topology_command, "open_sheet", lambda _: (migration, sides))
         topology_command.topology(yes=True)
         text = capsys.readouterr().out
         assert "the cluster's limits" in text
@@ -248,7 +249,9 @@ def test_migrate_adds_no_dead_lettering_that_the_agent_cannot_set_up(migrate):
 
 def test_json_lists_every_name_and_a_draft_counts_the_rest(tmp_path, monkeypatch):
     export = export_of(policies=[policy("cap", "", 0, {"max-length": 5})], queues=[queue(f"q{n}") for n in range(130)])
-    monkeypatch.setattr(topology_command, "open_sheet", lambda _: (None, sides_of(export, our_cluster("/"))[0]))
+    monkeypatch.setattr(
+        topology_command, "open_sheet", lambda _: (migration_of(), sides_of(export, our_cluster("/"))[0])
+    )
     [change] = json.loads(CliRunner().invoke(app, ["migrate", "topology", "--json"]).stdout)["policy_changes"]
     assert (change["what"], len(change["names"])) == ('overflow "drop-head" -> "reject-publish"', 130)
     (file := tmp_path / "export.json").write_text(json.dumps(export))

@@ -10,9 +10,17 @@ from rabbitmq_ec2.operations.cli import Json, Yes, progress_to, show
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.cli.switch_commands import SHEET, Sheet, open_sheet
 from rabbitmq_ec2.operations.migrate.definitions.copying import Outcome, copy
+from rabbitmq_ec2.operations.migrate.definitions.occupied import LIST_IT
 from rabbitmq_ec2.operations.migrate.definitions.parameters import uncopied
-from rabbitmq_ec2.operations.migrate.definitions.topology import GRANT_AGAIN, MANUALLY, RETYPED, Difference, compare
-from rabbitmq_ec2.operations.migrate.definitions.users import tags_of
+from rabbitmq_ec2.operations.migrate.definitions.topology import (
+    GRANT_AGAIN,
+    MANUALLY,
+    RAISE_LIMITS,
+    RETYPED,
+    Difference,
+    compare,
+)
+from rabbitmq_ec2.operations.migrate.definitions.users import KEEP_TAGS
 
 GrantAgain = Annotated[
     list[str] | None,
@@ -25,20 +33,22 @@ GrantAgain = Annotated[
 def topology(sheet: Sheet = SHEET, yes: Yes = False, as_json: Json = False, grant_again: GrantAgain = None) -> None:
     """Copy missing virtual hosts, exchanges, queues, bindings, policies and users to the target.
 
-    Lists each queue and exchange whose effective policy changes.
-    Existing objects are never changed or deleted. Exit code 1: a conflict, or an object that cannot be copied exactly,
-    needs manual review. 4: the target refused an object or did not keep it; the others were made.
+    Lists each queue and exchange whose effective settings change.
+    Existing objects are never changed or deleted. Exit code 1: a conflict, an object that cannot be copied exactly, or
+    a limit that would drop messages needs manual review. 4: the target refused an object or did not keep it; the
+    others were made.
     """
-    _, sides = open_sheet(sheet)
+    migration, sides = open_sheet(sheet)
     users = grant_again or []
-    found = compare(sides, users)
+    found = compare(sides, migration, users)
     _require_copied(users, found)
 
-    outcome = copy(sides, found, users) if yes else Outcome({}, [], found)
+    outcome = copy(sides, migration, found, users) if yes else Outcome({}, [], found)
     document = {
         "made" if yes else "missing": [str(item) for item in found.missing if item not in outcome.failed],
         "differing": [str(ours) for ours, _ in found.differing],
         "manual": [text for _, text in found.manual],
+        "drops": [f"{label}: {one.what}" for one in found.dropping for label in one.labels(len(one.names))],
         "refused": sorted(f"{item}: {reason}" for item, reason in outcome.failed.items()),
         "revoked": list(map(str, outcome.after.revoked)),
     }
@@ -58,7 +68,9 @@ def topology(sheet: Sheet = SHEET, yes: Yes = False, as_json: Json = False, gran
         say(f"what is marked revoked was deleted on the target, and is not copied again. {GRANT_AGAIN}")
     if found.manual:
         say(f"for each object marked manual: {MANUALLY}")
-    if outcome.failed or found.differing or found.manual:
+    if found.dropping:
+        say(f"a queue marked drops would lose confirmed messages on the target, and is not created. {RAISE_LIMITS}")
+    if outcome.failed or found.differing or found.manual or found.dropping:
         raise typer.Exit(ExitCode.FAILED if outcome.failed else ExitCode.NOT_READY)
 
 
@@ -73,9 +85,9 @@ def _require_copied(users: Sequence[str], found: Difference) -> None:
 
 
 def _notes(found: Difference, outcome: Outcome) -> list[str]:
-    administrators = [item for item in found.missing if item.kind == "user" and "administrator" in tags_of(item.body)]
     return [
-        *(f"{item} is an administrator: its password gives full control of the target" for item in administrators),
+        *(f"{vhost}. {LIST_IT}" for vhost in found.occupied),
+        *(f"{tags}. {KEEP_TAGS}" for tags in found.withheld_tags),
         *(f"{user}. {user.remedy}" for user in found.left_out),
         *found.notes,
         # Only a binding's copy shows whether it has kept its types.

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
 from rabbitmq_ec2.operations.migrate.definitions import granted
 from rabbitmq_ec2.operations.migrate.definitions.topology import Difference, Item, apply, compare
+from rabbitmq_ec2.operations.migrate.file.model import Migration
 
 NOT_KEPT = "the target accepted it twice, but does not have it. Check what else changes it there, and run this again"
 
@@ -21,7 +22,7 @@ class Outcome:
     after: Difference
 
 
-def copy(sides: Sides, found: Difference, grant_again: Collection[str] = ()) -> Outcome:
+def copy(sides: Sides, migration: Migration, found: Difference, grant_again: Collection[str] = ()) -> Outcome:
     """Create `found.missing`. Raises Unreachable."""
     target = sides.target.broker
 
@@ -33,12 +34,12 @@ def copy(sides: Sides, found: Difference, grant_again: Collection[str] = ()) -> 
     failed |= apply(target, [item for item in found.missing if not item.user and item.kind != "virtual host"])
 
     accepted = [item for item in found.missing if item not in failed]
-    after = compare(sides, grant_again) if accepted else found
+    after = compare(sides, migration, grant_again) if accepted else found
 
     # Another client's write can undo ours, and the node that answers can lag behind.
     if absent := _absent(accepted, after):
         failed |= apply(target, absent)
-        after = compare(sides, grant_again)
+        after = compare(sides, migration, grant_again)
         absent = _absent(absent, after)
 
     expired = [item for item in absent if not found.expiring.isdisjoint([item.key, *item.needs])]

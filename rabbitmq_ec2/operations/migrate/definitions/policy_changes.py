@@ -1,4 +1,4 @@
-"""Queues and exchanges whose effective policy differs between a source and a target."""
+"""Queues and exchanges whose effective settings, from policies and arguments, differ between a source and a target."""
 
 import json
 from collections import defaultdict
@@ -9,6 +9,7 @@ from typing import Any
 
 from rabbitmq_ec2.cluster import limits
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX
+from rabbitmq_ec2.operations.migrate.definitions.drops import LENGTHS, LIFETIMES, dropping_keys
 from rabbitmq_ec2.operations.migrate.definitions.policy_matching import (
     CLASSIC,
     EXCHANGE,
@@ -43,6 +44,8 @@ class Change:
     kind: str
     what: str
     names: Sequence[str]
+    drops: bool = False
+    """Whether the target would drop confirmed messages that the source keeps."""
 
     def labels(self, most: int) -> list[str]:
         """At most that many names, and then the number of the others."""
@@ -62,6 +65,7 @@ class _Broker:
         found = []
         for regular, operator in product(*winners):
             definition = relevant(merged(regular["definition"], operator["definition"]), kind)
+            definition |= _of_arguments(definition, item["arguments"], kind)
             definition |= _implied(definition, item["arguments"], kind, regular, operator["name"])
             if definition not in found:
                 found.append(definition)
@@ -84,15 +88,19 @@ def policy_changes(
         new_kind = kind if kind == EXCHANGE else kinds.get((vhost, name), kind)
         (before, tied_before), (after, tied_after) = old.outcomes(item, kind), new.outcomes(item, new_kind)
         added = defaults[vhost, new_kind]
-        texts = {_difference(one, other, added) for one, other in product(before, after)} - {""}
+        differences = [_difference(one, other, new_kind, added) for one, other in product(before, after)]
+        texts = {text for text, _ in differences} - {""}
+        drops = any(is_dropping for _, is_dropping in differences)
         if texts and (tied := tied_before or tied_after):
             what = f"undefined, because policies {', '.join(sorted(tied))} have the same priority"
-            found[vhost, noun, what].append(name)
+            found[vhost, noun, what, drops].append(name)
         elif texts:
-            found[vhost, noun, texts.pop()].append(name)
+            found[vhost, noun, texts.pop(), drops].append(name)
     for vhost, name in set().union(*(one.unevaluated for side in (old, new) for one in (side.regular, side.operator))):
-        found[vhost, "policy", "unknown, because the pattern cannot be evaluated here"].append(name)
-    return [Change(*key, sorted(names)) for key, names in sorted(found.items())]
+        found[vhost, "policy", "unknown, because the pattern cannot be evaluated here", False].append(name)
+    return [
+        Change(vhost, noun, what, sorted(names), drops) for (vhost, noun, what, drops), names in sorted(found.items())
+    ]
 
 
 def cluster_policies(vhost: str, by_name: Mapping[str, limits.Policy]) -> list[Policy]:
@@ -118,6 +126,22 @@ def _defaults(regular: Iterable[Policy], operator: Iterable[Policy]) -> dict[tup
     return found
 
 
+def _of_arguments(definition: Mapping[str, Any], arguments: Mapping[str, Any], kind: str) -> dict[str, Any]:
+    """A queue's own dead-letter exchange outranks its policies', and of two limits the lower applies."""
+    if kind == EXCHANGE:
+        return {}
+    if kind == STREAM:  # its policies outrank its arguments
+        return {"max-age": definition.get("max-age", arguments["x-max-age"])} if "x-max-age" in arguments else {}
+
+    keys = (*LENGTHS, *LIFETIMES, "delivery-limit") if kind == QUORUM else (*LENGTHS, *LIFETIMES)
+    asked = {key: arguments[f"x-{key}"] for key in keys if isinstance(arguments.get(f"x-{key}"), int)}
+    found = merged(asked, definition)
+
+    if "x-dead-letter-exchange" in arguments:
+        found["dead-letter-exchange"] = arguments["x-dead-letter-exchange"]
+    return found
+
+
 def _implied(
     definition: Mapping[str, Any], arguments: Mapping[str, Any], kind: str, regular: Policy, operator: str
 ) -> dict[str, Any]:
@@ -129,20 +153,40 @@ def _implied(
         return {"max-length-bytes": min(own, applied) if is_cap else applied}
     if kind not in (CLASSIC, QUORUM):
         return {}
+
+    # The plugin exempts a queue that drops its oldest messages from the cluster's own operator policies.
+    is_default = operator == limits.QUORUM_QUEUES or operator.startswith(limits.DELIVERY_LIMIT)
+    if is_default and _asks_to_drop_head(arguments):
+        return {"overflow": "drop-head"}
+
     if asked := arguments.get("x-overflow"):
-        # The plugin exempts a drop-head queue from the cluster's operator policy.
-        wins = kind == CLASSIC or (asked, operator) == ("drop-head", limits.QUORUM_QUEUES)
-        return {"overflow": asked if wins else definition.get("overflow", asked)}
-    is_capped = "max-length" in definition or "max-length-bytes" in definition
+        return {"overflow": asked if kind == CLASSIC else definition.get("overflow", asked)}
+    is_capped = not definition.keys().isdisjoint(LENGTHS)
     return {"overflow": definition.get("overflow", "drop-head")} if is_capped else {}
 
 
-def _difference(before: Mapping[str, Any], after: Mapping[str, Any], defaults: Mapping[str, Any]) -> str:
+def _asks_to_drop_head(arguments: Mapping[str, Any]) -> bool:
+    """As plugin/src/compatibility/quorum_compat_overflow.erl decides it for a new quorum queue."""
+    if "x-overflow" in arguments:
+        return bool(arguments["x-overflow"] == "drop-head")
+
+    has_own_limit = any(f"x-{key}" in arguments for key in LENGTHS)
+    is_at_least_once = arguments.get("x-dead-letter-strategy") == "at-least-once"
+    return has_own_limit and "x-dead-letter-exchange" in arguments and not is_at_least_once
+
+
+def _difference(
+    before: Mapping[str, Any], after: Mapping[str, Any], kind: str, defaults: Mapping[str, Any]
+) -> tuple[str, bool]:
+    """The changed keys as text, and whether one drops messages. A default that does not is left out."""
+
     def shown(value: Any) -> str:
         return "unset" if value is None else json.dumps(value, ensure_ascii=False)
 
-    return ", ".join(
-        f"{key} {shown(before.get(key))} -> {shown(after.get(key))}"
-        for key in sorted({*before, *after})
-        if after.get(key) != before.get(key) and (key in before or after[key] != defaults.get(key))
-    )
+    has_dead_lettering = "dead-letter-exchange" in {*after, *defaults}
+    dropping = set(dropping_keys(before, after, kind, has_dead_lettering=has_dead_lettering))
+
+    changed = {key for key in {*before, *after} if after.get(key) != before.get(key)}
+    named = dropping | {key for key in changed if key in before or after[key] != defaults.get(key)}
+    text = ", ".join(f"{key} {shown(before.get(key))} -> {shown(after.get(key))}" for key in sorted(named))
+    return text, bool(dropping)

@@ -6,7 +6,7 @@ ever deleted, and no message is touched.
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import groupby
 from typing import Any, Literal
 
@@ -19,6 +19,7 @@ from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import POLICY as L
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Sides
 from rabbitmq_ec2.operations.migrate.definitions import granted
 from rabbitmq_ec2.operations.migrate.definitions.exact_copies import binding_name, may_change_type, obstacle, retyped
+from rabbitmq_ec2.operations.migrate.definitions.occupied import Occupied, occupied
 from rabbitmq_ec2.operations.migrate.definitions.policy_changes import (
     CLUSTER_DEFAULTS,
     Change,
@@ -36,7 +37,15 @@ from rabbitmq_ec2.operations.migrate.definitions.policy_matching import (
     operator_policies_of,
 )
 from rabbitmq_ec2.operations.migrate.definitions.policy_translation import Translation, is_ours
-from rabbitmq_ec2.operations.migrate.definitions.users import DEFAULT_USERS, LeftOut, left_out, tags_of
+from rabbitmq_ec2.operations.migrate.definitions.users import (
+    DEFAULT_USERS,
+    LeftOut,
+    WithheldTags,
+    left_out,
+    tags_of,
+    without_privileges,
+)
+from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.settings.rules.teams import RESERVED_POLICIES, RESERVED_RESOURCES
 
 OF_CLASSIC_QUEUES = frozenset(
@@ -57,6 +66,11 @@ MANUALLY = "Declare it on the target with an AMQP client, or remove it from the 
 GRANT_AGAIN = "If a service needs it, run `migrate topology --yes --grant-again USER`."
 
 RECREATE = "While it is empty and no service has moved, delete it on the target and run `topology --yes` again."
+
+RAISE_LIMITS = (
+    "Raise the target's limits, or list the queue under `accept_drops` in the migration file "
+    "(docs/migration-topology.md#limits-that-drop-messages). Then run `topology` again."
+)
 
 _TEMPORARY = ("federation: ", PREFIX)
 _OUR_EXCHANGES = (limits.FILTER, limits.DISCARD)
@@ -104,6 +118,8 @@ class Difference:
     differing: Sequence[tuple[Item, Item]]
     changes: Sequence[Change] = ()
     """Effective policies that differ once `missing` is made."""
+    dropping: Sequence[Change] = ()
+    """Those that drop messages without the file's consent. Their queues are not `missing`."""
     notes: Sequence[str] = ()
     """How policies were adapted."""
     manual: Sequence[tuple[str, str]] = ()
@@ -115,6 +131,8 @@ class Difference:
     with_plugin: bool = False
     """Whether it accepts those."""
     left_out: Sequence[LeftOut] = ()
+    withheld_tags: Sequence[WithheldTags] = ()
+    occupied: Sequence[Occupied] = ()
     granted: Sequence[Item] = ()
     """The source's users and permissions that the target has."""
     revoked: Sequence[Item] = ()
@@ -123,8 +141,12 @@ class Difference:
     """The keys of the queues and exchanges that can end by themselves."""
 
 
-def compare(sides: Sides, grant_again: Collection[str] = ()) -> Difference:
-    """What the target lacks, and what it has otherwise. Nothing of the users in `grant_again` counts as revoked."""
+def compare(sides: Sides, migration: Migration | None = None, grant_again: Collection[str] = ()) -> Difference:
+    """What the target lacks, and what it has otherwise.
+
+    Only `migration` can allow privileged tags, virtual hosts that the target uses, and limits that drop messages.
+    Nothing of the users in `grant_again` counts as revoked.
+    """
     (source, unlisted), (target, _) = (listings.definitions(side.broker) for side in (sides.source, sides.target))
     for export in (source, target):
         export["policies"] = [policy for policy in export["policies"] if not policy["name"].startswith(LIFTED_LIMIT)]
@@ -135,11 +157,20 @@ def compare(sides: Sides, grant_again: Collection[str] = ()) -> Difference:
     added = _agent_policies(source, target)
     own = [policy for policy in source["policies"] if policy["name"] in RESERVED_POLICIES] if is_ours(source) else []
     policies = [*_with_dead_lettering(translation.policies, [*own, *added, *target["policies"]]), *own]
-    copies = items({**source, "policies": policies}, with_plugin=with_plugin)
+    users, withheld_tags = without_privileges(source, target, migration.keep_tags if migration else {})
+    copies = items({**source, "policies": policies, "users": users}, with_plugin=with_plugin)
+
+    listed = [*migration.vhosts(), *migration.virtual_hosts] if migration else []
+    in_use = occupied(source, target, sides.target.broker, listed)
+    closed = {vhost.name for vhost in in_use}
+
+    changes = [change for change in _changes(source, target, [*policies, *added]) if change.vhost not in closed]
+    dropping = _unaccepted(changes, migration.accept_drops if migration else ())
+    stopped = {(change.vhost, "queue", name) for change in dropping for name in change.names}
 
     excluded = left_out(source, target, sides.target)
     names = {user.name for user in excluded}
-    allowed = [item for item in copies if item.user not in names]
+    allowed = [item for item in copies if item.user not in names and item.vhost not in closed]
     gone = granted.read(sides.target.broker) - {item.key for item in there}
     new_vhosts = {item.name for item in allowed if item.kind == "virtual host" and item not in there}
     wanted, revoked = _split_revoked(allowed, {key for key in gone if key[0] not in new_vhosts}, grant_again)
@@ -162,9 +193,10 @@ def compare(sides: Sides, grant_again: Collection[str] = ()) -> Difference:
     other_types = retyped(sides.source.broker, sides.target.broker) if there.keys() & typed else set()
     inexact = {item for item in typed if (item.vhost, item.name) in other_types}
     manual = [item for item in wanted if item.obstacle and (item not in there or item in inexact)]
-    absent = {item.key for item in manual}
+    absent = {item.key for item in manual} | (stopped - {item.key for item in there})
+    copied_users = {item.name for item in wanted if item.kind == "user"}
     return Difference(
-        missing=[item for item in wanted if item not in there and not item.obstacle and absent.isdisjoint(item.needs)],
+        missing=[item for item in wanted if item not in there and absent.isdisjoint([item.key, *item.needs])],
         manual=[
             *((item.vhost, f"{item}: {item.obstacle}") for item in manual),
             *((exchange[0], listings.unlisted_text(exchange)) for exchange in unlisted),
@@ -175,15 +207,23 @@ def compare(sides: Sides, grant_again: Collection[str] = ()) -> Difference:
             if not item.obstacle and (item in inexact if item in there else may_change_type(item.body))
         ],
         differing=[(item, there[item]) for item in wanted if item in there and there[item].content != item.content],
-        changes=_changes(source, target, [*policies, *added]),
+        changes=changes,
+        dropping=dropping,
         notes=[*notes, CLUSTER_DEFAULTS] if is_ours(target) else notes,
         stripped=stripped,
         with_plugin=with_plugin,
         left_out=excluded,
+        withheld_tags=[tags for tags in withheld_tags if tags.user in copied_users],
+        occupied=in_use,
         granted=[item for item in wanted if item.grants and item in there],
         revoked=revoked,
         expiring=_expiring(wanted, [*policies, *target["policies"], *operator_policies_of(target)]),
     )
+
+
+def _unaccepted(changes: Sequence[Change], accepted: Collection[str]) -> list[Change]:
+    remaining = (replace(change, names=[name for name in change.names if name not in accepted]) for change in changes)
+    return [change for change in remaining if change.drops and change.names]
 
 
 def _split_revoked(

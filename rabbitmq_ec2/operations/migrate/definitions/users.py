@@ -1,18 +1,31 @@
-"""Which of the source's users the target must not get."""
+"""Which of the source's users and tags the target must not get."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, get_args
 
 from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.cluster.rotation import USERS, other_name
 from rabbitmq_ec2.operations.migrate.clusters.sides import Side
 from rabbitmq_ec2.operations.migrate.definitions.policy_matching import Definitions
 from rabbitmq_ec2.operations.migrate.definitions.policy_translation import is_ours
+from rabbitmq_ec2.operations.migrate.file.model import PrivilegedTag
 
 DEFAULT_USERS = frozenset({"guest"})
 
 ANOTHER_USER = "If a service logs in with it, give that service another user on the source, and run `topology` again."
+
+KEEP_TAGS = (
+    "If it needs the tag, name both under `keep_tags` in the migration file. "
+    "If the target already has the user, set the tag there."
+)
+
+_PRIVILEGED: frozenset[str] = frozenset(get_args(PrivilegedTag))
+
+_SAME_APPLICATION = (
+    "If both are the same application, grant its permissions on the target. "
+    "Otherwise give its services another user on the source, and run `topology` again."
+)
 
 
 @dataclass(frozen=True)
@@ -29,10 +42,51 @@ class LeftOut:
         return f"user {self.name} is not copied, because {self.reason}"
 
 
+@dataclass(frozen=True)
+class WithheldTags:
+    """Tags that a user has on the source, and does not get on the target."""
+
+    user: str
+    tags: Collection[str]
+
+    def __str__(self) -> str:
+        return f"user {self.user} does not get the tag {' or '.join(sorted(self.tags))} on the target"
+
+
 def tags_of(user: Mapping[str, Any]) -> list[str]:
-    """An export has them as a list, or separated by commas."""
+    """An export has them as a list, or separated by commas. A copy separates them by commas in either case."""
     tags = user.get("tags") or []
-    return [tag.strip() for tag in tags.split(",")] if isinstance(tags, str) else list(tags)
+    text = tags if isinstance(tags, str) else ",".join(tags)
+    return [tag.strip() for tag in text.split(",") if tag.strip()]
+
+
+def unprivileged(tags: Collection[str], kept: Collection[str] = ()) -> list[str]:
+    """Replace the privileged tags by `management`, which each includes: the HTTP API for one's own virtual hosts."""
+    removed = _PRIVILEGED.difference(kept)
+    return list(dict.fromkeys("management" if tag in removed else tag for tag in tags))
+
+
+def without_privileges(
+    source: Definitions, target: Definitions, kept: Mapping[str, Collection[str]]
+) -> tuple[list[dict[str, Any]], list[WithheldTags]]:
+    """The source's users with only the privileged tags that `kept` names for them, and what that withholds."""
+    on_target = {user["name"]: tags_of(user) for user in target["users"]}
+
+    users, withheld = [], []
+    for user in source["users"]:
+        name = user["name"]
+        tags = unprivileged(tags_of(user), kept.get(name, ()))
+        users.append({**user, "tags": tags})
+
+        if lacking := _PRIVILEGED.intersection(tags_of(user)).difference(on_target.get(name, tags)):
+            withheld.append(WithheldTags(name, lacking))
+    return users, withheld
+
+
+def same_logins(source: Definitions, target: Definitions) -> set[str]:
+    """The users that one cluster has from the other. Hashes are salted, so only a copy has an equal one."""
+    logins = {(user["name"], user["password_hash"]) for user in target["users"] if user["password_hash"]}
+    return {user["name"] for user in source["users"] if (user["name"], user["password_hash"]) in logins}
 
 
 def left_out(source: Definitions, target: Definitions, side: Side) -> list[LeftOut]:
@@ -40,6 +94,7 @@ def left_out(source: Definitions, target: Definitions, side: Side) -> list[LeftO
     managed = _managed_logins(target, side)
     administrator = side.broker.get("whoami", dict)["name"]
     existing = {user["name"] for user in target["users"]}
+    namesakes = _namesakes(source, target)
 
     found = []
     for user in source["users"]:
@@ -53,7 +108,16 @@ def left_out(source: Definitions, target: Definitions, side: Side) -> list[LeftO
             found.append(LeftOut(name, "the target's administrator has that name"))
         elif "protected" in tags_of(user):
             found.append(LeftOut(name, "the tag `protected` marks it as the provider's"))
+        elif name in namesakes:
+            reason = "the target has a user of that name for other virtual hosts, who would get its permissions"
+            found.append(LeftOut(name, reason, _SAME_APPLICATION))
     return found
+
+
+def _namesakes(source: Definitions, target: Definitions) -> set[str]:
+    on_source = {(right["user"], right["vhost"]) for right in source["permissions"]}
+    elsewhere = {right["user"] for right in target["permissions"] if (right["user"], right["vhost"]) not in on_source}
+    return elsewhere - same_logins(source, target)
 
 
 def _clash(login: str, user: str) -> LeftOut:

@@ -20,6 +20,9 @@ Role = Literal["consumer", "both", "producer"]
 
 ROLES: tuple[Role, ...] = ("consumer", "both", "producer")
 
+PrivilegedTag = Literal["administrator", "monitoring", "policymaker"]
+"""`monitoring` sees every virtual host. A `policymaker` can lift the limits that protect the other teams."""
+
 
 def _without_credentials(*schemes: str) -> AfterValidator:
     def validate(value: str) -> str:
@@ -119,6 +122,21 @@ class Migration(Section):
         default=(),
         description="Quorum queues that get a shovel although their `x-delivery-limit` argument can drop messages that "
         "the other cluster refuses (docs/migration.md).",
+    )
+    virtual_hosts: Annotated[tuple[str, ...], AsTuple] = Field(
+        default=(),
+        description="Virtual hosts without a listed service that `topology` copies although the target already uses "
+        "their names (docs/migration-topology.md).",
+    )
+    keep_tags: dict[str, Annotated[tuple[PrivilegedTag, ...], AsTuple]] = Field(
+        default_factory=dict,
+        description="By user, the tags `administrator`, `monitoring` and `policymaker` that it keeps on the target. "
+        "Other users are copied without them, because they reach beyond a user's own virtual hosts.",
+    )
+    accept_drops: Annotated[tuple[str, ...], AsTuple] = Field(
+        default=(),
+        description="Queues and streams that move although the target's lower limits would drop confirmed messages "
+        "that the source keeps (docs/migration-topology.md).",
     )
     services: dict[str, Service] = Field(
         min_length=1,

@@ -21,12 +21,13 @@ from rabbitmq_ec2.operations.migrate.preflight.frameworks import celery_workers,
 from rabbitmq_ec2.operations.migrate.preflight.queue_checks import (
     changed_policies,
     client_behavior,
+    dropping_limits,
     expiring_queues,
     fixed_delivery_limits,
-    overridden_limits,
     refused_by_quorum_queues,
+    unrouted_dead_letters,
 )
-from rabbitmq_ec2.operations.migrate.preflight.source_checks import uncopied_parameters, uncopied_users
+from rabbitmq_ec2.operations.migrate.preflight.source_checks import uncopied_parameters, uncopied_users, uncopied_vhosts
 from rabbitmq_ec2.operations.migrate.preflight.unmovable_checks import direct_replies, unmovable_queues
 from rabbitmq_ec2.operations.migrate.shovel import tested_series
 from rabbitmq_ec2.operations.migrate.shovel.inlets import Inlets
@@ -298,7 +299,8 @@ CHECKS: Sequence[Check] = (
     direct_replies,
     short_lived_queues,
     refused_by_quorum_queues,
-    overridden_limits,
+    dropping_limits,
+    unrouted_dead_letters,
     expiring_queues,
     fixed_delivery_limits,
     changed_policies,
@@ -309,6 +311,7 @@ CHECKS: Sequence[Check] = (
     differing,
     inexact_copies,
     uncopied_users,
+    uncopied_vhosts,
     uncopied_parameters,
     connection_limits,
     waiting_rooms,

@@ -72,7 +72,7 @@ def read_case(migration: Migration, sides: Sides) -> Case:
         queues=source.get("queues", list),
         publishers=[connection for connection, count in published_by(source) if count],
         limits=target.get("operator-policies", list),
-        difference=compare(sides),
+        difference=compare(sides, migration),
         plan=current_plan(migration, sides, bindings),
         ties=find_ties(migration, sides.source, bindings),
     )

@@ -3,11 +3,12 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from rabbitmq_ec2.cluster.limits import DISCARD, QUORUM_QUEUES
+from rabbitmq_ec2.cluster.limits import DISCARD
 from rabbitmq_ec2.operations.migrate.clusters import delivery_limits
 from rabbitmq_ec2.operations.migrate.clusters.view import Place
-from rabbitmq_ec2.operations.migrate.definitions.topology import RECREATE
-from rabbitmq_ec2.operations.migrate.preflight.facts import Case, Finding
+from rabbitmq_ec2.operations.migrate.definitions.policy_changes import Change
+from rabbitmq_ec2.operations.migrate.definitions.topology import RAISE_LIMITS, RECREATE
+from rabbitmq_ec2.operations.migrate.preflight.facts import Case, Finding, Severity
 from rabbitmq_ec2.operations.migrate.shovel.renewal import renewable
 from rabbitmq_ec2.operations.status.queue_warnings import loop_rate
 
@@ -40,20 +41,18 @@ def refused_by_quorum_queues(case: Case) -> Iterator[Finding]:
             yield Finding("unknown", case.owners(place), text, "Make its producers handle a nack.")
 
 
-def overridden_limits(case: Case) -> Iterator[Finding]:
-    """Queue arguments that the target's policies override."""
-    limits = [item["definition"].get("delivery-limit") for item in case.limits if item.get("name") == QUORUM_QUEUES]
-    most = min(filter(None, limits), default=None)
+def dropping_limits(case: Case) -> Iterator[Finding]:
+    """Queues that would lose confirmed messages which the source keeps."""
+    for change in case.difference.dropping:
+        text = f"the target would drop confirmed messages of {', '.join(change.labels(5))}: {change.what}"
+        severity: Severity = "no-go" if change.vhost in case.migration.vhosts() else "note"
+        yield Finding(severity, _owners(case, change), text, RAISE_LIMITS)
+
+
+def unrouted_dead_letters(case: Case) -> Iterator[Finding]:
+    """Queues whose dead letters the source drops, and the target holds."""
     routed = {(item["vhost"], item["source"]) for item in case.definitions["bindings"]}
-    for place, arguments, settings in _queues(case):
-        cap = arguments.get("x-max-length", arguments.get("x-max-length-bytes"))
-        if cap is not None and "x-overflow" not in arguments and settings.get("x-overflow") in (None, "drop-head"):
-            text = f"queue {place[1]} drops its oldest messages above {cap}; the target rejects new ones instead"
-            remedy = "To keep the newest, declare it with x-overflow drop-head, or see docs/queues.md#opt-out."
-            yield Finding("unknown", case.owners(place), text, remedy)
-        if most and not 0 <= (asked := arguments.get("x-delivery-limit", 0)) <= most:
-            text = f"queue {place[1]} has delivery limit {asked}; the target lowers it to {most}"
-            yield Finding("unknown", case.owners(place), text, "Set an operator policy for it (docs/queues.md).")
+    for place, arguments, _ in _queues(case):
         if (exchange := arguments.get("x-dead-letter-exchange")) and (place[0], exchange) not in routed:
             text = f"queue {place[1]} dead-letters to {exchange}, which has no binding; the target keeps such messages"
             remedy = "Bind a queue to it. To drop all that it gets, bind the target's queue dead-letter.discard."
@@ -92,18 +91,16 @@ def expiring_queues(case: Case) -> Iterator[Finding]:
 
 
 def changed_policies(case: Case) -> Iterator[Finding]:
-    """Queues and exchanges whose effective policy is different on the target."""
+    """Queues and exchanges whose effective settings are different on the target. `dropping_limits` has the worst."""
     for change in case.difference.changes:
-        if change.vhost in case.migration.vhosts():
-            owners = {case.owners((change.vhost, name)) for name in change.names if change.kind == "queue"}
+        if change.vhost in case.migration.vhosts() and not change.drops:
             text = f"the effective policy changes for {', '.join(change.labels(5))}: {change.what}"
             remedy = (
                 "Accept it, or set a policy of higher priority on the target; for limits and overflow, an operator "
                 "policy (docs/queues.md). `migrate topology` lists every name."
             )
-            who = ", ".join(sorted(owners)) or "the target's operator"
             is_opt_out = _OPT_OUTS.issuperset(change.what.split(", "))
-            yield Finding("note" if is_opt_out else "unknown", who, text, remedy)
+            yield Finding("note" if is_opt_out else "unknown", _owners(case, change), text, remedy)
 
 
 def client_behavior(case: Case) -> Iterator[Finding]:
@@ -118,6 +115,11 @@ def client_behavior(case: Case) -> Iterator[Finding]:
             text = f"queue {queue['name']} is in a redelivery loop; the target's delivery limit ignores basic.nack"
             remedy = "Return messages with basic.reject, or set a retry delay (docs/queues.md)."
             yield Finding("note", case.owners((queue["vhost"], queue["name"])), text, remedy)
+
+
+def _owners(case: Case, change: Change) -> str:
+    owners = {case.owners((change.vhost, name)) for name in change.names if change.kind == "queue"}
+    return ", ".join(sorted(owners)) or "the target's operator"
 
 
 def _queues(case: Case) -> Iterator[tuple[Place, Mapping[str, Any], Mapping[str, Any]]]:

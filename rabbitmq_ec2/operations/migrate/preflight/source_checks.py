@@ -1,9 +1,11 @@
-"""Checks for what the source has and the target does not get: some users, and runtime parameters."""
+"""Checks for what the source has and the target does not get: some access, and runtime parameters."""
 
 from collections.abc import Iterator
 
+from rabbitmq_ec2.operations.migrate.definitions.occupied import LIST_IT
 from rabbitmq_ec2.operations.migrate.definitions.parameters import uncopied
 from rabbitmq_ec2.operations.migrate.definitions.topology import GRANT_AGAIN
+from rabbitmq_ec2.operations.migrate.definitions.users import KEEP_TAGS
 from rabbitmq_ec2.operations.migrate.preflight.facts import Case, Finding
 
 
@@ -17,9 +19,20 @@ def uncopied_users(case: Case) -> Iterator[Finding]:
             text = f"{user}. A service cannot log in to the target with the source's password"
             yield Finding("unknown", "the owners of its services", text, user.remedy)
 
+    for tags in case.difference.withheld_tags:
+        if tags.user in in_use:
+            text = f"{tags}, so some of its calls to the HTTP API may be refused"
+            yield Finding("unknown", "the owners of its services", text, KEEP_TAGS)
+
     for item in case.difference.revoked:
         text = f"{item} was revoked on the target, and the source still has it"
         yield Finding("unknown" if item.user in in_use else "note", "the target's operator", text, GRANT_AGAIN)
+
+
+def uncopied_vhosts(case: Case) -> Iterator[Finding]:
+    """No listed service uses these. `services` names the other clients of the source."""
+    for vhost in case.difference.occupied:
+        yield Finding("note", "the target's operator", str(vhost), LIST_IT)
 
 
 def uncopied_parameters(case: Case) -> Iterator[Finding]:

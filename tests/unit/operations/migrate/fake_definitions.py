@@ -3,6 +3,7 @@
 from copy import deepcopy
 from urllib.parse import unquote
 
+from rabbitmq_ec2.operations.migrate.file.model import Cluster, Migration, Service
 from tests.unit.operations.migrate.fake_side import FakeApi
 
 KEYS = {
@@ -15,6 +16,12 @@ KEYS = {
     "exchanges": ("vhost", "name"),
 }
 """What the parts of an object's path mean."""
+
+
+def migration_of(vhost="/", **settings):
+    """A migration file with one service in `vhost`."""
+    services = {"app": Service(owner="team", vhost=vhost, publishes=("amq.topic",))}
+    return Migration(source=Cluster(environment="a"), target=Cluster(environment="b"), services=services, **settings)
 
 
 class DefinitionsApi(FakeApi):

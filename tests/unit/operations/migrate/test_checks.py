@@ -13,6 +13,7 @@ from rabbitmq_ec2.operations.migrate.file.model import Cluster, Migration, Servi
 from rabbitmq_ec2.operations.migrate.preflight.checks import CHECKS
 from rabbitmq_ec2.operations.migrate.preflight.facts import Finding, read_case
 from tests.unit.operations.migrate.fake_side import FakeApi, queue
+from tests.unit.operations.test_effective_policies import our_cluster
 
 Change = Callable[["World"], None]
 
@@ -154,8 +155,14 @@ def _priorities(world: World) -> None:
     world.queue["arguments"]["x-max-priority"] = 10
 
 
-def _drops(world: World) -> None:
-    world.queue["arguments"]["x-max-length"] = 10
+def _administrator(world: World) -> None:
+    user = {"name": "app", "password_hash": "h", "hashing_algorithm": "a", "tags": ["administrator"]}
+    world.definitions["users"] = [user]
+
+
+def _occupied(world: World) -> None:
+    world.definitions["vhosts"].append({"name": "payroll"})
+    world.target.lists["queues"] = [queue("private", 1, vhost="payroll")]
 
 
 def _operator_policy(world: World) -> None:
@@ -231,7 +238,8 @@ def _shut_out(world: World) -> None:
         (_not_idempotent, "note", "team billing", "not known to be idempotent"),
         (_transient, "note", "their owners", "1 queues are transient"),
         (_priorities, "unknown", "team billing", "has 10 priorities"),
-        (_drops, "unknown", "team billing", "drops its oldest messages above 10"),
+        (_administrator, "unknown", "the owners of its services", "app does not get the tag administrator"),
+        (_occupied, "note", "the target's operator", "nothing is copied into virtual host payroll"),
         (_operator_policy, "unknown", "team billing", "changes for queue billing in /: message-ttl 5 -> unset"),
         (_other_queue, "no-go", "the target's operator", "queue billing in / is on the target already, and differs"),
         (_delayed, "note", "the source's operator", "(counted on one node), the last until 2027-01-15"),
@@ -270,10 +278,11 @@ def test_a_fault_is_named_with_who_acts(change: Change, severity: str, who: str,
 @pytest.mark.parametrize(
     ("arguments", "found"),
     [
-        ({"x-queue-type": "quorum", "x-max-length-bytes": 9}, "the target rejects new ones"),
+        ({"x-queue-type": "quorum", "x-max-length-bytes": 9}, 'overflow "drop-head" -> "reject-publish"'),
         ({"x-max-length": 9, "x-overflow": "drop-head"}, None),
-        ({"x-delivery-limit": -1}, "lowers it to 20"),
-        ({"x-delivery-limit": 20}, None),
+        ({"x-queue-type": "quorum", "x-delivery-limit": -1}, "delivery-limit -1 -> 20"),
+        ({"x-queue-type": "quorum", "x-delivery-limit": 20}, None),
+        ({"x-max-length": 10_001, "x-overflow": "drop-head"}, "would drop confirmed messages"),
         ({"x-dead-letter-exchange": "missing"}, "which has no binding"),
     ],
 )
@@ -281,8 +290,10 @@ def test_settings_that_the_target_overrides(arguments: dict[str, Any], found: st
     world = World()
     world.queue["arguments"] = arguments
     world.source.lists["queues"][0]["messages"] = 600  # above the caps of internal queues only
-    policies = operator_policies(Queues(10_000, 10**6, 20, 1000))
+    caps = Queues(10_000, 10**9, 20, 1000)
+    policies = operator_policies(caps)
     world.target.lists["operator-policies"] = [{"name": name, **policy} for name, policy in policies.items()]
+    world.target.lists["definitions"] |= our_cluster("/", caps=caps)
     assert [str(found) in str(finding) for finding in world.findings()] == ([True] if found else [])
 
 

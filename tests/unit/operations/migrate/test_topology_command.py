@@ -13,14 +13,15 @@ from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.operations.migrate.cli import topology_command
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
 from rabbitmq_ec2.operations.migrate.definitions.topology import apply, items
-from tests.unit.operations.migrate.fake_definitions import DefinitionsApi
+from tests.unit.operations.migrate.fake_definitions import DefinitionsApi, migration_of
 
 QUEUE = {"vhost": "/", "name": "q", "durable": True, "arguments": {}}
+EXCHANGE = {"name": "theirs", "type": "topic", "auto_delete": False}
 
 
-def add_user(api, name, *tags, **more):
+def add_user(api, name, *tags, vhost="/", **more):
     api.export["users"].append({"name": name, "password_hash": "h", "hashing_algorithm": "a", "tags": tags, **more})
-    rights = {"user": name, "vhost": "/", "write": ".*", "read": ".*"}
+    rights = {"user": name, "vhost": vhost, "write": ".*", "read": ".*"}
     api.export["permissions"].append(rights | {"configure": ".*"})
     api.export["topic_permissions"].append(rights | {"exchange": "amq.topic"})
 
@@ -37,10 +38,10 @@ def target():
 
 @pytest.fixture
 def topology(source, target, monkeypatch):
-    def call(*words, code=0, declared=()):
+    def call(*words, code=0, declared=(), **settings):
         deployment = SimpleNamespace(environment=SimpleNamespace(users=declared))
         sides = Sides(source.side("source"), replace(target.side("target"), deployment=deployment))
-        monkeypatch.setattr(topology_command, "open_sheet", lambda _: (None, sides))
+        monkeypatch.setattr(topology_command, "open_sheet", lambda _: (migration_of(**settings), sides))
         target.calls.clear()
 
         result = CliRunner().invoke(app, ["migrate", "topology", *words], catch_exceptions=False)
@@ -50,16 +51,101 @@ def topology(source, target, monkeypatch):
     return call
 
 
-def test_administrators_are_pointed_out_and_copied(source, target, topology):
-    add_user(source, "boss", "administrator")
+def tags_on(api):
+    return {user["name"]: user["tags"] for user in api.export["users"]}
+
+
+@pytest.mark.parametrize("tag", ["administrator", "monitoring", "policymaker", "management, administrator"])
+def test_a_privileged_tag_is_copied_only_for_the_user_that_the_file_names(source, target, topology, tag):
+    privileged = tag.rpartition(" ")[2]
+    add_user(source, "named", privileged)
+    add_user(source, "other", tag, "own")
     add_user(source, "app")
-    said = topology()
-    assert "user boss is an administrator" in said
-    assert "user app is an administrator" not in said
+
+    said = topology("--yes", keep_tags={"named": (privileged,)})
+    assert tags_on(target) == {"named": privileged, "other": "management,own", "app": ""}
+    assert f"user other does not get the tag {privileged}" in said
+    assert said.count("does not get") == 1
+
+
+def test_the_file_names_each_tag(source, target, topology):
+    add_user(source, "exporter", "administrator", "monitoring")
+    topology("--yes", keep_tags={"exporter": ("monitoring",)})
+    assert tags_on(target) == {"exporter": "management,monitoring"}
+
+
+def test_a_tag_is_named_until_the_target_has_it(source, target, topology):
+    add_user(source, "boss", "administrator")
+    topology("--yes")
+    assert "set the tag there" in topology("--yes", keep_tags={"boss": ("administrator",)})
+
+    target.export["users"][0]["tags"] = "administrator"
+    assert "does not get" not in topology()
+
+
+def test_another_teams_user_of_the_same_name_gets_no_permission(source, target, topology):
+    add_user(source, "app", limits={"max-connections": 1})
+    add_user(target, "app", password_hash="other", vhost="payroll")
+    assert "user app is not copied" in topology("--yes")
     assert target.calls == []
 
-    topology("--yes")
-    assert {user["name"]: user["tags"] for user in target.export["users"]} == {"boss": "administrator", "app": ""}
+
+USES = {
+    "the queue private": lambda api: api.export["queues"].append(QUEUE | {"name": "private"}),
+    "the exchange theirs": lambda api: api.export["exchanges"].append(QUEUE | EXCHANGE),
+    "the user team": lambda api: add_user(api, "team"),
+    "messages in queue q": lambda api: api.lists["queues"].append(QUEUE | {"messages": 1}),
+    "a connection of team": lambda api: api.lists["connections"].append({"vhost": "/", "user": "team"}),
+}
+
+
+@pytest.fixture
+def shared_name(source, target):
+    """Both clusters have the virtual host `/`, and an operator with one password."""
+    for api in (source, target):
+        api.export["vhosts"].append({"name": "/"})
+        add_user(api, "operator", "administrator")
+    add_user(source, "legacy")
+    source.export["queues"].append(QUEUE)
+    policy = {"pattern": "", "priority": 0, "apply-to": "all", "definition": {"message-ttl": 1}}
+    source.export["policies"].append({"vhost": "/", "name": "ttl", **policy})
+
+
+def users_with_access(api):
+    return {right["user"] for kind in ("permissions", "topic_permissions") for right in api.export[kind]}
+
+
+@pytest.mark.usefixtures("shared_name")
+@pytest.mark.parametrize("consent", [{"vhost": "/"}, {"vhost": "shop", "virtual_hosts": ("/",)}])
+@pytest.mark.parametrize("sign", USES)
+def test_a_virtual_host_that_the_target_uses_gets_nothing_until_the_file_lists_it(target, topology, sign, consent):
+    USES[sign](target)
+    assert f"virtual host /, because on the target it has {sign}" in topology("--yes", vhost="shop")
+    assert [path for _, path, _ in target.calls if not path.startswith("global-")] == ["users/legacy"]
+
+    topology("--yes", **consent)
+    assert "legacy" in users_with_access(target)
+
+
+@pytest.mark.usefixtures("shared_name")
+def test_a_virtual_host_from_a_draft_is_not_in_use(target, topology):
+    add_user(target, "renamed", "managed:cluster")
+    for name in ("q", "dead-letter"):
+        target.export["queues"].append(QUEUE | {"name": name})
+
+    topology("--yes", vhost="shop")
+    assert "legacy" in users_with_access(target)
+
+
+@pytest.mark.usefixtures("shared_name")
+def test_a_repeated_topology_completes_a_virtual_host_that_its_own_users_have_moved_to(source, target, topology):
+    topology("--yes", vhost="shop")
+    for use in USES.values():
+        use(target)
+
+    add_user(source, "later")
+    topology("--yes", vhost="shop")
+    assert "later" in users_with_access(target)
 
 
 @pytest.mark.parametrize(
