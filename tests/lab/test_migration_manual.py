@@ -101,7 +101,7 @@ def draft(terminal, source, environment):
 def prepare(terminal, source):
     terminal.call("migrate plugins on")
     dry_run = terminal.call("migrate topology")
-    assert f"user {ADMINISTRATOR} is an administrator" in dry_run
+    assert f"user {ADMINISTRATOR} does not get the tag administrator" in dry_run
     assert [name for name in NOT_COPIED if f"user {name} is not copied" not in dry_run] == []
     terminal.call("migrate topology --yes")
 

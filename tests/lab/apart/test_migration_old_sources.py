@@ -149,7 +149,7 @@ def test_preflights_remedies_lose_no_stream_message_broadcast_or_reply(source, t
 
     def work(side, numbers):
         """Start the readers, subscribers and servers before the publisher. They stop in the opposite order."""
-        stream = partial(declare, queue="log", exchange="log", queue_type="stream")
+        stream = partial(declare, queue="log", exchange="log", queue_type="stream", max_length_bytes=10**9)
         running.enter_context(shop.consuming(side, "reader", stream, read, arguments={"x-stream-offset": "first"}))
         running.enter_context(shop.consuming(side, "web", subscribe, heard))
         for name in ("web", "prices"):

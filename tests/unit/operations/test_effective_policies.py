@@ -3,11 +3,13 @@
 import json
 import re
 from collections import Counter, defaultdict
+from contextlib import suppress
 from copy import deepcopy
 from itertools import product
 from random import Random
 
 import pytest
+import typer
 import yaml
 from typer.testing import CliRunner
 
@@ -86,9 +88,11 @@ def migrate(monkeypatch, capsys):
         sides, api = sides_of(export, target or our_cluster("/"))
         migration = migration_of(accept_drops=tuple(one["name"] for one in export["queues"]))
         monkeypatch.setattr(topology_command, "open_sheet", lambda _: (migration, sides))
-        topology_command.topology(yes=True)
+        with suppress(typer.Exit):  # for a stream that the target refuses
+            topology_command.topology(yes=True)
         text = capsys.readouterr().out
         assert "the cluster's limits" in text
+        assert not re.search(r"^(differs|manual|refused) ", text, re.MULTILINE)
         sent = [(re.fullmatch("policies/(.+)/(.+)", path), body) for _, path, body in api.calls]
         policies = [{"vhost": path[1], "name": path[2], **body} for path, body in sent if path]
         return policies, defaultdict(str, re.findall(r"^changes  (.+?): (.*)$", text, re.MULTILINE))
@@ -104,7 +108,13 @@ def tool(request):
 def on_target(policies, vhost, kind, name):
     cluster = our_cluster(vhost)
     regular = [policy for policy in policies if policy["name"] not in limits.policies()] + cluster["policies"]
-    return oracle.effective(regular, oracle.operator_policies(cluster), vhost, kind, name)
+    found = oracle.effective(regular, oracle.operator_policies(cluster), vhost, kind, name)
+
+    # The plugin lets a queue with its own limit and exchange overflow as on stock RabbitMQ.
+    for own, definition in zip(oracle.winners(regular, vhost, kind, name, "4.3.5"), found, strict=True):
+        if own.get("dead-letter-exchange") == "dlx" and own.keys() & {"max-length", "max-length-bytes"}:
+            definition["overflow"] = own.get("overflow", "drop-head")
+    return found
 
 
 def meaning(definition, kind):
@@ -129,6 +139,8 @@ def test_every_difference_is_named_and_no_other(tool):
             keys = set()
             for one, other in product([meaning(d, old) for d in before], [meaning(d, new) for d in after]):
                 announced = {k for k, v in ANNOUNCED.get(new, {}).items() if k not in one and other.get(k) == v}
+                if other.get("overflow") == "drop-head" and one.get("max-length") != 10:
+                    announced -= {"max-length", "max-length-bytes"}  # the queue can reach them, and then drops messages
                 keys |= {key for key in {*one, *other} - announced if one.get(key) != other.get(key)}
             said, where = named[f"{noun} {name} in {vhost}"], (seed, noun, name, vhost, before, after)
             if "same priority" in said:

@@ -15,10 +15,10 @@ from rabbitmq_ec2.operations.migrate.definitions.parameters import uncopied
 from rabbitmq_ec2.operations.migrate.definitions.topology import (
     GRANT_AGAIN,
     MANUALLY,
-    RAISE_LIMITS,
     RETYPED,
     Difference,
     compare,
+    remedy_for,
 )
 from rabbitmq_ec2.operations.migrate.definitions.users import KEEP_TAGS
 
@@ -68,8 +68,8 @@ def topology(sheet: Sheet = SHEET, yes: Yes = False, as_json: Json = False, gran
         say(f"what is marked revoked was deleted on the target, and is not copied again. {GRANT_AGAIN}")
     if found.manual:
         say(f"for each object marked manual: {MANUALLY}")
-    if found.dropping:
-        say(f"a queue marked drops would lose confirmed messages on the target, and is not created. {RAISE_LIMITS}")
+    for remedy in sorted(set(map(remedy_for, found.dropping))):
+        say(f"a queue marked drops would lose confirmed messages on the target, and is not created. {remedy}")
     if outcome.failed or found.differing or found.manual or found.dropping:
         raise typer.Exit(ExitCode.FAILED if outcome.failed else ExitCode.NOT_READY)
 

@@ -3,7 +3,7 @@
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import product
 from typing import Any
 
@@ -36,16 +36,18 @@ CLUSTER_DEFAULTS = (
 _NONE: Policy = {"name": "", "definition": {}}
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, order=True)
 class Change:
     """One difference, with all queues, exchanges or policies of a virtual host that have it."""
 
     vhost: str
     kind: str
     what: str
-    names: Sequence[str]
+    names: Sequence[str] = ()
     drops: bool = False
     """Whether the target would drop confirmed messages that the source keeps."""
+    is_refused: bool = False
+    """Whether the target refuses to create these streams, because they ask for more than its limit."""
 
     def labels(self, most: int) -> list[str]:
         """At most that many names, and then the number of the others."""
@@ -82,7 +84,7 @@ def policy_changes(
     old = _Broker(source["policies"], operator_policies_of(source), series_of(source))
     new = _Broker(regular, operator, NEWEST)
     defaults = _defaults(regular, operator)
-    found = defaultdict(list)
+    found: dict[Change, list[str]] = defaultdict(list)
     for noun, item, kind in _resources(source):
         vhost, name = item["vhost"], item["name"]
         new_kind = kind if kind == EXCHANGE else kinds.get((vhost, name), kind)
@@ -90,17 +92,41 @@ def policy_changes(
         added = defaults[vhost, new_kind]
         differences = [_difference(one, other, new_kind, added) for one, other in product(before, after)]
         texts = {text for text, _ in differences} - {""}
+        if not texts:
+            continue
+
+        tied = ", ".join(sorted(tied_before or tied_after))
+        what = f"undefined, because policies {tied} have the same priority" if tied else texts.pop()
         drops = any(is_dropping for _, is_dropping in differences)
-        if texts and (tied := tied_before or tied_after):
-            what = f"undefined, because policies {', '.join(sorted(tied))} have the same priority"
-            found[vhost, noun, what, drops].append(name)
-        elif texts:
-            found[vhost, noun, texts.pop(), drops].append(name)
+        is_refused = drops and new_kind == STREAM and _asks_for_more(item["arguments"], after[0])
+        found[Change(vhost, noun, what, drops=drops, is_refused=is_refused)].append(name)
+
     for vhost, name in set().union(*(one.unevaluated for side in (old, new) for one in (side.regular, side.operator))):
-        found[vhost, "policy", "unknown, because the pattern cannot be evaluated here", False].append(name)
-    return [
-        Change(vhost, noun, what, sorted(names), drops) for (vhost, noun, what, drops), names in sorted(found.items())
-    ]
+        found[Change(vhost, "policy", "unknown, because the pattern cannot be evaluated here")].append(name)
+    return sorted(replace(change, names=sorted(names)) for change, names in found.items())
+
+
+def has_own_exchange(settings: Mapping[str, Any]) -> bool:
+    """Whether a queue's arguments name a dead-letter exchange other than the cluster's."""
+    return settings.get("x-dead-letter-exchange") not in (None, limits.FILTER, limits.DISCARD)
+
+
+def dead_letters_overflow(arguments: Mapping[str, Any], policy: Mapping[str, Any]) -> bool:
+    """Whether the plugin lets a new queue do that (plugin/src/compatibility/quorum_compat_maxlen.erl).
+
+    `policy` is the definition of its regular policy.
+    """
+    of_policy = {f"x-{key}": value for key, value in policy.items()}
+    if "x-dead-letter-exchange" in of_policy and not has_own_exchange(of_policy):
+        of_policy.pop("x-dead-letter-strategy", None)  # the cluster's strategy is no request
+    settings = {**of_policy, **arguments}
+
+    has_own_limit = any(f"x-{key}" in settings for key in LENGTHS)
+    is_at_least_once = settings.get("x-dead-letter-strategy") == "at-least-once"
+    asks_for_nacks = is_at_least_once or any(
+        str(one.get("x-overflow")).startswith("reject-publish") for one in (arguments, of_policy)
+    )
+    return has_own_limit and has_own_exchange(settings) and not asks_for_nacks
 
 
 def cluster_policies(vhost: str, by_name: Mapping[str, limits.Policy]) -> list[Policy]:
@@ -155,8 +181,9 @@ def _implied(
         return {}
 
     # The plugin exempts a queue that drops its oldest messages from the cluster's own operator policies.
-    is_default = operator == limits.QUORUM_QUEUES or operator.startswith(limits.DELIVERY_LIMIT)
-    if is_default and _asks_to_drop_head(arguments):
+    is_default = operator in (limits.QUORUM_QUEUES, limits.CLASSIC_QUEUES) or operator.startswith(limits.DELIVERY_LIMIT)
+    drops_head = arguments.get("x-overflow") == "drop-head" or dead_letters_overflow(arguments, regular["definition"])
+    if is_default and drops_head:
         return {"overflow": "drop-head"}
 
     if asked := arguments.get("x-overflow"):
@@ -165,14 +192,9 @@ def _implied(
     return {"overflow": definition.get("overflow", "drop-head")} if is_capped else {}
 
 
-def _asks_to_drop_head(arguments: Mapping[str, Any]) -> bool:
-    """As plugin/src/compatibility/quorum_compat_overflow.erl decides it for a new quorum queue."""
-    if "x-overflow" in arguments:
-        return bool(arguments["x-overflow"] == "drop-head")
-
-    has_own_limit = any(f"x-{key}" in arguments for key in LENGTHS)
-    is_at_least_once = arguments.get("x-dead-letter-strategy") == "at-least-once"
-    return has_own_limit and "x-dead-letter-exchange" in arguments and not is_at_least_once
+def _asks_for_more(arguments: Mapping[str, Any], settings: Mapping[str, Any]) -> bool:
+    asked = arguments.get("x-max-length-bytes")
+    return isinstance(asked, int) and asked > settings.get("max-length-bytes", asked)
 
 
 def _difference(

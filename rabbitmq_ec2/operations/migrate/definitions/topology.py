@@ -24,6 +24,7 @@ from rabbitmq_ec2.operations.migrate.definitions.policy_changes import (
     CLUSTER_DEFAULTS,
     Change,
     cluster_policies,
+    has_own_exchange,
     policy_changes,
 )
 from rabbitmq_ec2.operations.migrate.definitions.policy_matching import (
@@ -66,11 +67,6 @@ MANUALLY = "Declare it on the target with an AMQP client, or remove it from the 
 GRANT_AGAIN = "If a service needs it, run `migrate topology --yes --grant-again USER`."
 
 RECREATE = "While it is empty and no service has moved, delete it on the target and run `topology --yes` again."
-
-RAISE_LIMITS = (
-    "Raise the target's limits, or list the queue under `accept_drops` in the migration file "
-    "(docs/migration-topology.md#limits-that-drop-messages). Then run `topology` again."
-)
 
 _TEMPORARY = ("federation: ", PREFIX)
 _OUR_EXCHANGES = (limits.FILTER, limits.DISCARD)
@@ -165,7 +161,7 @@ def compare(sides: Sides, migration: Migration | None = None, grant_again: Colle
     closed = {vhost.name for vhost in in_use}
 
     changes = [change for change in _changes(source, target, [*policies, *added]) if change.vhost not in closed]
-    dropping = _unaccepted(changes, migration.accept_drops if migration else ())
+    dropping = _unaccepted(changes, migration.accept_drops if migration else (), {item.key for item in there})
     stopped = {(change.vhost, "queue", name) for change in dropping for name in change.names}
 
     excluded = left_out(source, target, sides.target)
@@ -221,9 +217,21 @@ def compare(sides: Sides, migration: Migration | None = None, grant_again: Colle
     )
 
 
-def _unaccepted(changes: Sequence[Change], accepted: Collection[str]) -> list[Change]:
-    remaining = (replace(change, names=[name for name in change.names if name not in accepted]) for change in changes)
+def _unaccepted(changes: Sequence[Change], accepted: Collection[str], there: Collection[granted.Key]) -> list[Change]:
+    def is_accepted(change: Change, name: str) -> bool:
+        can_exist = not change.is_refused or (change.vhost, "queue", name) in there
+        return name in accepted and can_exist
+
+    remaining = (replace(one, names=[name for name in one.names if not is_accepted(one, name)]) for one in changes)
     return [change for change in remaining if change.drops and change.names]
+
+
+def remedy_for(change: Change) -> str:
+    """What lets `topology` copy the queues of a change in `Difference.dropping`."""
+    steps = "Raise the target's limits, or list the queue under `accept_drops` in the migration file"
+    if change.is_refused:
+        steps = "The target refuses a new stream that asks for more than its limit, so raise that limit"
+    return f"{steps} (docs/migration-topology.md#limits-that-drop-messages). Then run `topology` again."
 
 
 def _split_revoked(
@@ -366,7 +374,8 @@ def items(definitions: Definitions, *, with_plugin: bool = False) -> Iterator[It
 def quorum_arguments(queue: Mapping[str, Any], *, with_plugin: bool = False) -> dict[str, Any]:
     """A queue's arguments as a quorum queue; a stream stays one.
 
-    Stock RabbitMQ refuses `x-max-priority`, and takes `reject-publish-dlx` for `drop-head`.
+    Stock RabbitMQ refuses `x-max-priority`, and takes `reject-publish-dlx` for `drop-head`. The plugin accepts
+    both, but refuses `reject-publish-dlx` beside a dead-letter exchange, which would get none of the refused messages.
     """
     arguments = dict(queue["arguments"])
     if kind_of(queue) == STREAM:
@@ -374,8 +383,8 @@ def quorum_arguments(queue: Mapping[str, Any], *, with_plugin: bool = False) -> 
     kept = {key: value for key, value in arguments.items() if key not in OF_CLASSIC_QUEUES}
     if not with_plugin:
         kept.pop("x-max-priority", None)
-        if kept.get("x-overflow") == "reject-publish-dlx":
-            kept["x-overflow"] = "reject-publish"
+    if kept.get("x-overflow") == "reject-publish-dlx" and (not with_plugin or has_own_exchange(kept)):
+        kept["x-overflow"] = "reject-publish"
     return {**kept, "x-queue-type": "quorum"}
 
 

@@ -24,6 +24,7 @@ from rabbitmq_ec2.operations.migrate.preflight.queue_checks import (
     dropping_limits,
     expiring_queues,
     fixed_delivery_limits,
+    overflowing_queues,
     refused_by_quorum_queues,
     unrouted_dead_letters,
 )
@@ -300,6 +301,7 @@ CHECKS: Sequence[Check] = (
     short_lived_queues,
     refused_by_quorum_queues,
     dropping_limits,
+    overflowing_queues,
     unrouted_dead_letters,
     expiring_queues,
     fixed_delivery_limits,

@@ -6,8 +6,9 @@ from typing import Any
 from rabbitmq_ec2.cluster.limits import DISCARD
 from rabbitmq_ec2.operations.migrate.clusters import delivery_limits
 from rabbitmq_ec2.operations.migrate.clusters.view import Place
-from rabbitmq_ec2.operations.migrate.definitions.policy_changes import Change
-from rabbitmq_ec2.operations.migrate.definitions.topology import RAISE_LIMITS, RECREATE
+from rabbitmq_ec2.operations.migrate.definitions.policy_changes import Change, dead_letters_overflow, has_own_exchange
+from rabbitmq_ec2.operations.migrate.definitions.policy_translation import is_ours
+from rabbitmq_ec2.operations.migrate.definitions.topology import RECREATE, remedy_for
 from rabbitmq_ec2.operations.migrate.preflight.facts import Case, Finding, Severity
 from rabbitmq_ec2.operations.migrate.shovel.renewal import renewable
 from rabbitmq_ec2.operations.status.queue_warnings import loop_rate
@@ -25,7 +26,7 @@ def refused_by_quorum_queues(case: Case) -> Iterator[Finding]:
         text = f"{queue} has another x-max-priority or x-overflow on the target, so its declaration or order can fail"
         yield Finding("unknown", case.owners((queue.vhost, queue.name)), text, RECREATE)
 
-    for place, _, settings in _queues(case):
+    for place, arguments, settings in _queues(case):
         count = settings.get("x-max-priority", 0)
         if case.difference.with_plugin and count > HIGHEST_PRIORITY:
             text = f"queue {place[1]} has {count} priorities; on the target, those from 16 on share 16 levels"
@@ -36,7 +37,11 @@ def refused_by_quorum_queues(case: Case) -> Iterator[Finding]:
                 "Set a priority on every message: the default is 4, not 0. Let `migrate topology` create the queue."
             )
             yield Finding("unknown", case.owners(place), text, remedy)
-        if settings.get("x-overflow") == "reject-publish-dlx":
+        if arguments.get("x-overflow") == "reject-publish-dlx" and has_own_exchange(settings):
+            text = f"queue {place[1]} has x-overflow reject-publish-dlx, which the target refuses for a quorum queue"
+            remedy = "Before its services move, let them declare it with reject-publish, and handle a nack."
+            yield Finding("unknown", case.owners(place), text, remedy)
+        elif settings.get("x-overflow") == "reject-publish-dlx":
             text = f"queue {place[1]} dead-letters its overflow; a quorum queue only rejects it"
             yield Finding("unknown", case.owners(place), text, "Make its producers handle a nack.")
 
@@ -46,7 +51,20 @@ def dropping_limits(case: Case) -> Iterator[Finding]:
     for change in case.difference.dropping:
         text = f"the target would drop confirmed messages of {', '.join(change.labels(5))}: {change.what}"
         severity: Severity = "no-go" if change.vhost in case.migration.vhosts() else "note"
-        yield Finding(severity, _owners(case, change), text, RAISE_LIMITS)
+        yield Finding(severity, _owners(case, change), text, remedy_for(change))
+
+
+def overflowing_queues(case: Case) -> Iterator[Finding]:
+    """On a source of this project, a queue from before release 0.13 nacks instead. An export does not tell its age."""
+    if not is_ours(case.definitions):
+        return
+
+    for place, arguments, settings in _queues(case):
+        policy = {key.removeprefix("x-"): value for key, value in settings.items()}
+        if "x-overflow" not in arguments and dead_letters_overflow(arguments, policy):
+            text = f"when queue {place[1]} is full, the target dead-letters its oldest messages, and nacks no publish"
+            remedy = "If its publishers rely on nacks, set overflow reject-publish in its policy."
+            yield Finding("unknown", case.owners(place), text, remedy)
 
 
 def unrouted_dead_letters(case: Case) -> Iterator[Finding]:

@@ -93,6 +93,8 @@ class Journey:
         sheet["services"] = {name: entry for case in self.cases for name, entry in case.services().items()}
         if queues := [case.application.work for case in self.cases if self._needs_consent(case)]:
             sheet["shovel_despite_limit"] = queues
+        # Some cases have `drop-head` without a limit. None comes near the target's, and every message is counted.
+        sheet["accept_drops"] = [case.application.work for case in self.cases]
         file.write_text(yaml.safe_dump(sheet))
 
     def _needs_consent(self, case):

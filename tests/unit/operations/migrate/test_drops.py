@@ -7,7 +7,7 @@ from typer.testing import CliRunner
 
 from rabbitmq_ec2.cli import app
 from rabbitmq_ec2.operations.migrate.cli import topology_command
-from rabbitmq_ec2.operations.migrate.definitions.topology import compare
+from rabbitmq_ec2.operations.migrate.definitions.topology import compare, quorum_arguments
 from tests.unit.operations.migrate.fake_definitions import migration_of
 from tests.unit.operations.migrate.test_checks import World
 from tests.unit.operations.test_effective_policies import CAPS, export_of, our_cluster, policy, queue, sides_of
@@ -111,6 +111,39 @@ def test_a_policy_of_the_target_can_shorten_a_lifetime(arguments, definition, dr
     target["policies"].append(policy("theirs", "", 5, definition))
     sides, _ = sides_of(export_of(queues=[queue("q", **arguments)]), target)
     assert bool(compare(sides, migration_of()).dropping) == drops
+
+
+def test_the_file_cannot_accept_a_stream_that_the_target_refuses(topology):
+    arguments = {"queue_type": "stream", "max_length_bytes": BYTES + 1}
+    result, missing = topology(arguments, accept_drops=("billing",))
+    assert (result.exit_code, missing) == (1, [])
+    assert "refuses a new stream" in " ".join(result.output.split())
+    assert len(no_go(arguments)) == 1
+
+
+def findings(arguments, *, is_source_ours=False):
+    world = World()
+    world.queue["arguments"] = queue("billing", **arguments)["arguments"]
+    world.definitions["bindings"].append(world.binding | {"source": "overflow", "destination": "other"})
+    world.target.lists["definitions"] |= our_cluster("/")
+    if is_source_ours:
+        world.definitions |= {key: our_cluster("/")[key] for key in ("policies", "parameters")}
+    return [finding.what for finding in world.findings()]
+
+
+def test_preflight_says_that_a_queue_will_dead_letter_its_overflow_only_where_the_source_may_nack():
+    arguments = {"max_length": 10, "dead_letter_exchange": "overflow"}
+    assert findings(arguments) == []
+
+    [finding] = findings(arguments, is_source_ours=True)
+    assert "dead-letters its oldest messages" in finding
+    assert findings(arguments | {"overflow": "reject-publish"}, is_source_ours=True) == []
+
+
+def test_an_overflow_that_the_target_refuses_is_announced_and_not_copied():
+    arguments = {"max_length": 10, "dead_letter_exchange": "overflow", "overflow": "reject-publish-dlx"}
+    assert any("which the target refuses" in finding for finding in findings(arguments))
+    assert quorum_arguments(queue("q", **arguments), with_plugin=True)["x-overflow"] == "reject-publish"
 
 
 def test_a_delivery_limit_drops_messages_where_the_target_cannot_set_up_dead_lettering():
