@@ -39,13 +39,13 @@ def choose(names: list[str], environment: Environment, *, meant: bool) -> list[D
             for drill in wanted
             if not drill.in_aws
         ]
-        if environment.tier == "production" and not meant:
-            problems.append(f"{environment.name} is production: a drill terminates nodes that serve real clients")
+        if not meant:
+            problems.append(f"{environment.name} is in AWS: a drill terminates nodes that may serve real clients")
     if problems:
         in_aws = ", ".join(drill.name for drill in DRILLS if drill.in_aws)
         raise OperationError(
             "; ".join(problems),
-            f"`drill` lists the drills; outside the lab only these run: {in_aws}; production needs --i-mean-it.",
+            f"`drill` lists the drills; outside the lab only these run: {in_aws}, and only with --i-mean-it.",
             ExitCode.BAD_INPUT,
         )
     return wanted
@@ -121,7 +121,7 @@ def drill(
     replace_after: Annotated[float, typer.Option(min=0, help="Seconds from a loss to its replacement's launch.")] = 0,
     seed: Annotated[int, typer.Option(help="Chooses nodes, zones, and the faults of `random`.")] = 1,
     rounds: Annotated[int, typer.Option(min=1, help="Rounds of `random`.")] = 20,
-    i_mean_it: Annotated[bool, typer.Option("--i-mean-it", help="Allow it in production.")] = False,
+    i_mean_it: Annotated[bool, typer.Option("--i-mean-it", help="Allow it on AWS.")] = False,
     nfs: Annotated[
         bool, typer.Option(help="With EFS, cut power on the NFS model, which loses unflushed writes.")
     ] = True,

@@ -46,13 +46,15 @@ def test_an_unknown_drill_and_one_for_the_lab_are_refused_together() -> None:
 
 
 def test_outside_the_lab_all_means_what_an_operator_does_anyway() -> None:
-    assert choose(["all"], load_environment("staging"), meant=False) == [drill for drill in DRILLS if drill.in_aws]
+    assert choose(["all"], load_environment("staging"), meant=True) == [drill for drill in DRILLS if drill.in_aws]
 
 
-def test_production_wants_it_in_so_many_words() -> None:
-    assert "--i-mean-it" in refusal(["roll"], "production")
-    assert choose(["roll"], load_environment("production"), meant=True) == [BY_NAME["roll"]]
-    assert "lab-only" in refusal(["lose-one"], "production", meant=True)
+@pytest.mark.parametrize("name", ["development", "staging", "production"])
+def test_every_cluster_on_aws_needs_the_flag(name) -> None:
+    assert "--i-mean-it" in refusal(["roll"], name)
+    assert "--i-mean-it" in refusal(["all"], name)
+    assert choose(["roll"], load_environment(name), meant=True) == [BY_NAME["roll"]]
+    assert "lab-only" in refusal(["lose-one"], name, meant=True)
 
 
 def test_a_fault_is_refused_outside_the_lab_even_if_a_drill_asks_for_one() -> None:
