@@ -8,6 +8,7 @@ from constructs import Construct
 from rabbitmq_ec2.cluster.broker import TLS_PORT
 from rabbitmq_ec2.cluster.protocols import AMQP, Listener
 from rabbitmq_ec2.constructs.connection import Connection
+from rabbitmq_ec2.constructs.counted_security_group import CountedSecurityGroup
 from rabbitmq_ec2.settings.access import Egress, Prometheus
 
 AMQP_PORT = AMQP.plain.port
@@ -79,7 +80,7 @@ def load_balancer_security_group(
 
     `targets` names the protocol of each port besides that of the health check.
     """
-    group = ec2.SecurityGroup(
+    group = CountedSecurityGroup(
         scope,
         f"{name}SecurityGroup",
         vpc=vpc,
