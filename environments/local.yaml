@@ -36,6 +36,7 @@ access:
     tls: true                           # `rabbitmq-ec2 authority --env local` prints the CA certificate
     allowed_cidrs: [10.77.0.0/16]
   management:
+    plain: true                         # HTTP, so that a browser on this machine needs no CA certificate
     allowed_cidrs: [10.77.0.0/16]
 
 secrets: {rotation_days: 90}            # in the lab, trigger it with `aws secretsmanager rotate-secret`

@@ -127,6 +127,8 @@ class Cluster:
     """Protocols to enable besides AMQP."""
     client_host: str = ""
     """The load balancer's name in a private zone. Without one, AWS chooses the name after the nodes have booted."""
+    management_names: Sequence[str] = field(default_factory=list)
+    """The management load balancer's host names, if the nodes issue its certificate."""
 
     @property
     def listeners(self) -> list[tuple[Protocol, Listener]]:

@@ -27,6 +27,13 @@ extendedKeyUsage = serverAuth, clientAuth
 subjectKeyIdentifier = hash
 authorityKeyIdentifier = keyid
 subjectAltName = {names}
+[server]
+basicConstraints = critical, CA:FALSE
+keyUsage = critical, digitalSignature
+extendedKeyUsage = serverAuth
+subjectKeyIdentifier = hash
+authorityKeyIdentifier = keyid
+subjectAltName = {names}
 """
 
 
@@ -51,11 +58,15 @@ class Openssl:
 
     def signed(self, signer: Key, days: int) -> str:
         """A new certificate and its new key, after `authorities`."""
+        return "".join(self.signed_apart(signer, days, "node"))
+
+    def signed_apart(self, signer: Key, days: int, kind: str) -> tuple[str, str]:
+        """As `signed`. Unlike one of the `kind` "node", a "server" certificate cannot authenticate a client."""
         key, by = self._scratch / "key", self._scratch / signer.version
         new_key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", str(key)]
         subject = f"/CN={self._names[0][:64]}"
-        certificate = self._request("node", subject, days, *new_key, "-CA", f"{by}.pem", "-CAkey", f"{by}.key")
-        return certificate + key.read_text()
+        certificate = self._request(kind, subject, days, *new_key, "-CA", f"{by}.pem", "-CAkey", f"{by}.key")
+        return certificate, key.read_text()
 
     def _authority(self, key: Key, days: int) -> str:
         file = self._scratch / f"{key.version}.key"

@@ -17,6 +17,7 @@ from constructs import Construct
 
 from rabbitmq_ec2.cluster import metric_names as names
 from rabbitmq_ec2.cluster.report import SLOW_WRITE_MS
+from rabbitmq_ec2.constructs import management_certificate
 from rabbitmq_ec2.constructs.metrics import Measures, days_to_expiry, function_errors
 from rabbitmq_ec2.constructs.part import camel
 from rabbitmq_ec2.constructs.throughput_guard import ThroughputGuard
@@ -321,6 +322,14 @@ def _rotations(alarms: Alarms, measures: Measures, environment: Environment) -> 
             "rotation-function",
             "The rotation function failed. The old value remains valid.",
             measures.rotation_errors, ">", 0, minutes=1, no_data=SILENCE_IS_FINE, section="failed-rotation",
+        ))
+    if environment.access.management.uses_cluster_ca:
+        # The function runs once an hour, and two failures in a row are no accident.
+        errors = function_errors(management_certificate.function_name(environment)).with_(period=cdk.Duration.hours(1))
+        found.append(alarms.on(
+            "certificate-renewal",
+            "The management load balancer's certificate is not being renewed.",
+            errors, ">", 0, minutes=2, no_data=SILENCE_IS_FINE,
         ))
     return found
 

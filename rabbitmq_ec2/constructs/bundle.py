@@ -104,7 +104,18 @@ def describe(environment: Environment) -> Cluster:
         prometheus=environment.access.prometheus is not None,
         protocols=environment.access.protocols.names,
         client_host=(environment.access.protocols.stream and environment.endpoint_name("amqp")) or "",
+        management_names=management_names(environment),
     )
+
+
+def management_names(environment: Environment) -> list[str]:
+    """The names in the certificate that the nodes issue for the management load balancer; none if it needs none."""
+    if not environment.access.management.uses_cluster_ca:
+        return []
+
+    domain = region_info.RegionInfo.get(environment.region).domain_suffix
+    in_private_zone = environment.endpoint_name("management")
+    return [*([in_private_zone] if in_private_zone else []), f"*.{environment.region}.elb.{domain}"]
 
 
 def _client_names(environment: Environment) -> Sequence[str]:

@@ -47,14 +47,13 @@ class RabbitMqCluster(Construct):
         vpc_endpoints: Whether to add the endpoints of the AWS APIs that nodes call, where the app has none yet.
             Default: only for isolated subnets of a VPC that this app creates.
         cluster_name: Unique in the account and region, and fixed once deployed. Default: STACK-ID in lower case.
-        tier: How strict the rules are. `production` also requires a certificate, and an alarm topic or recipient.
+        tier: How strict the rules are. `production` also requires an alarm topic or recipient.
             Default: `staging`.
         instance_type: Sets `instance.type`. Default: m7i.large.
         ebs: Gives each node an EBS volume instead of EFS; `{}` uses the defaults. The kind of storage is fixed once
             deployed. See docs/storage.md.
         protocols: Sets `access.protocols`, such as `{"mqtt": True}`. Default: only AMQP. See docs/clients.md.
-        certificate: Sets `certificate_arn` for both load balancers. Default: the nodes' own certificates for AMQP,
-            HTTP for management.
+        certificate: Sets `certificate_arn` for both load balancers. Default: certificates from the cluster's CA.
         hosted_zone: Sets `access.private_zone`, which gets the records amqp.CLUSTER.ZONE and management.CLUSTER.ZONE.
         key: Sets `kms_key_arn`, which encrypts the storage and the secrets. Fixed once deployed. Default: a new
             key for the storage, the AWS managed key for the secrets.

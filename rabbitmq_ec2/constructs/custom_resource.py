@@ -41,6 +41,7 @@ class FunctionResource(Construct):
         permissions: Mapping[str, Sequence[str]],
         includes: Sequence[str] = (),
         timeout_seconds: int = TIMEOUT_SECONDS + 60,
+        function_name: str | None = None,
     ) -> None:
         super().__init__(scope, id)
         log_group = function_log(self)
@@ -62,8 +63,10 @@ class FunctionResource(Construct):
             code=lambda_.CfnFunction.CodeProperty(s3_bucket=code.s3_bucket_name, s3_key=code.s3_object_key),
             memory_size=512,
             timeout=TIMEOUT_SECONDS,
+            function_name=function_name,
         )
         self._pin(function)
+        self.function = function
         self.function_arn = function.attr_arn
         self._type, self._timeout_seconds = f"Custom::RabbitMq{camel(module.replace('_', '-'))}", timeout_seconds
         self.resource = self.add_resource("Resource", properties)

@@ -40,10 +40,20 @@ def python_function(
 
 
 def invoke_on_schedule(
-    scope: Construct, id: str, function: lambda_.CfnFunction, *, target: str, every: str, description: str | None = None
+    scope: Construct,
+    id: str,
+    function: lambda_.CfnFunction,
+    *,
+    target: str,
+    every: str,
+    description: str | None = None,
+    event: str | None = None,
 ) -> None:
-    """An EventBridge rule that invokes `function`. `target` is the target's ID, and `every` a rate: `5 minutes`."""
-    targets = [events.CfnRule.TargetProperty(id=target, arn=function.attr_arn)]
+    """An EventBridge rule that invokes `function`. `target` is the target's ID, and `every` a rate: `5 minutes`.
+
+    `event` is JSON that the function gets instead of EventBridge's own event.
+    """
+    targets = [events.CfnRule.TargetProperty(id=target, arn=function.attr_arn, input=event)]
     rule = events.CfnRule(scope, id, description=description, schedule_expression=f"rate({every})", targets=targets)
     lambda_.CfnPermission(
         scope,

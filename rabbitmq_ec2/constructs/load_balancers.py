@@ -10,6 +10,7 @@ from aws_cdk import aws_route53 as route53
 from constructs import Construct
 
 from rabbitmq_ec2.cluster.protocols import AMQP, Listener, routes, target_group_name
+from rabbitmq_ec2.constructs.management_certificate import imported_certificate
 from rabbitmq_ec2.constructs.nodes import Nodes
 from rabbitmq_ec2.constructs.part import ClusterPart, acknowledge
 from rabbitmq_ec2.constructs.security_groups import AMQP_PORT, AMQPS_PORT, client_ports, load_balancer_security_group
@@ -71,7 +72,7 @@ class LoadBalancers(ClusterPart):
             description = f"{protocol.title} endpoint{', with TLS' if listener.tls else ''}"
             self.publish(listener.parameter, endpoint.url, description)
         self.amqp_endpoint = self.endpoints[AMQP.name]
-        scheme, port = ("https", 443) if environment.access.management.certificate_arn else ("http", 80)
+        scheme, port = ("http", 80) if environment.access.management.plain else ("https", 443)
         self.management_endpoint = Endpoint(scheme, management_name, port)
         self.publish("management-url", self.management_endpoint.url, "Management UI and HTTP API")
 
@@ -142,7 +143,7 @@ class LoadBalancers(ClusterPart):
 
     def _management(self) -> elbv2.ApplicationLoadBalancer:
         wanted = self.environment_model.access.management
-        port = 443 if wanted.certificate_arn else 80
+        port = 80 if wanted.plain else 443
         group = load_balancer_security_group(
             self,
             "Management",
@@ -163,14 +164,19 @@ class LoadBalancers(ClusterPart):
             drop_invalid_header_fields=True,
             deletion_protection=self.environment_model.protection.termination,
         )
+
+        certificate = wanted.certificate_arn
+        if wanted.uses_cluster_ca:
+            imported = imported_certificate(self)
+            imported.node.add_dependency(self._nodes.nodes[-1].group)  # a node issues it
+            certificate = imported.ref
+
         balancer.add_listener(
             "Management",
             port=port,
-            protocol=elbv2.ApplicationProtocol.HTTPS if wanted.certificate_arn else elbv2.ApplicationProtocol.HTTP,
-            certificates=[elbv2.ListenerCertificate.from_arn(wanted.certificate_arn)]
-            if wanted.certificate_arn
-            else None,
-            ssl_policy=elbv2.SslPolicy.RECOMMENDED_TLS if wanted.certificate_arn else None,
+            protocol=elbv2.ApplicationProtocol.HTTPS if certificate else elbv2.ApplicationProtocol.HTTP,
+            certificates=[elbv2.ListenerCertificate.from_arn(certificate)] if certificate else None,
+            ssl_policy=elbv2.SslPolicy.RECOMMENDED_TLS if certificate else None,
             default_target_groups=[self._nodes.management_targets],
             open=False,
         )

@@ -15,6 +15,7 @@ from rabbitmq_ec2.cluster.rotation import USERS
 from rabbitmq_ec2.constructs import bundle
 from rabbitmq_ec2.constructs.artifacts import artifact_mirror
 from rabbitmq_ec2.constructs.deployment_checks import upgrade_check
+from rabbitmq_ec2.constructs.management_certificate import certificate_secret
 from rabbitmq_ec2.constructs.node import Machine, RabbitNode, group_logical_id
 from rabbitmq_ec2.constructs.node_replacement import node_replacement
 from rabbitmq_ec2.constructs.part import ClusterPart, acknowledge
@@ -118,6 +119,8 @@ class Nodes(ClusterPart):
         """Instances launch only after this resource: make it depend on whatever they need."""
         # The rules are resources of their own; a node that boots before them knocks at closed doors.
         self.replacement.node.add_dependency(self.security_group, *storage_access)
+        if environment.access.management.uses_cluster_ca:
+            self.replacement.node.add_dependency(certificate_secret(self, self.role))
         self.table = storage.table
         self.rotation: ScheduledRotation | None = None
         if days := environment.secrets.rotation_days:

@@ -125,6 +125,7 @@ class ManagementProps(TypedDict, total=False):
     """The Application Load Balancer for the management UI and HTTP API."""
 
     certificate_arn: str | None
+    plain: bool
     allowed_cidrs: Sequence[str]
     allowed_security_groups: Sequence[str]
 

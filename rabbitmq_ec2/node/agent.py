@@ -25,6 +25,7 @@ from rabbitmq_ec2.node.tasks.enable_migration_plugins import EnableMigrationPlug
 from rabbitmq_ec2.node.tasks.forget_raft_server import ForgetRaftServer
 from rabbitmq_ec2.node.tasks.grow_streams import GrowStreams
 from rabbitmq_ec2.node.tasks.heal_partition import HealPartition
+from rabbitmq_ec2.node.tasks.issue_management_certificate import IssueManagementCertificate
 from rabbitmq_ec2.node.tasks.keep_names import KeepNames
 from rabbitmq_ec2.node.tasks.leave_cluster import LeaveCluster
 from rabbitmq_ec2.node.tasks.modify_volume import ModifyVolume
@@ -103,6 +104,7 @@ TASKS: Sequence[Task] = (
     Task("volume tags", 300, TagVolume),
     Task("certificates", 3600, RenewCertificates),
     Task("CA certificate", 5, PublishAuthority),
+    Task("management certificate", 3600, IssueManagementCertificate),
     Task("new secrets", 5, AcceptSecrets),
     Task("old secrets", 15, RetireSecrets),
     Task("definitions backup", 60, BackUpDefinitions),

@@ -89,8 +89,13 @@ class Management(Section):
 
     certificate_arn: CertificateArn | None = Field(
         default=None,
-        description="ACM certificate for HTTPS on port 443, in this Region and account. Required in production. If "
-        "omitted, the listener is HTTP on port 80.",
+        description="ACM certificate for HTTPS on port 443, in this Region and account. If omitted, the certificate "
+        "is from the cluster's CA, which `rabbitmq-ec2 authority --env ENV` prints.",
+    )
+    plain: bool = Field(
+        default=False,
+        description="Serve HTTP on port 80 instead of HTTPS, so that passwords cross the network unencrypted. Not "
+        "allowed in production, or with a certificate.",
     )
     allowed_cidrs: Annotated[tuple[PrivateCidr, ...], AsTuple] = Field(
         default=(), description="Private IPv4 CIDRs allowed to connect, not overlapping."
@@ -100,6 +105,11 @@ class Management(Section):
         description="Security groups whose members may connect. This or allowed_cidrs is required. The groups' own "
         "egress rules are not changed.",
     )
+
+    @property
+    def uses_cluster_ca(self) -> bool:
+        """Whether the nodes issue the load balancer's certificate."""
+        return not (self.plain or self.certificate_arn)
 
 
 class Prometheus(Section):

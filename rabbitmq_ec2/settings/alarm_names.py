@@ -20,7 +20,7 @@ BLOCKING = frozenset(
 
 KINDS = BLOCKING | {
     *(alarm.name for alarm in NODE_ALARMS),
-    *("efs-throughput-guard", "unfinished-rotation", "rotation-function", "certificate-expiry"),
+    *("efs-throughput-guard", "unfinished-rotation", "rotation-function", "certificate-expiry", "certificate-renewal"),
     *("stale-backup-age", "stale-backup-vault-backup", "stale-backup-vault-copy", "stale-backup-vault-staging"),
     # Composite alarms, which are judged by their causes.
     *("outage", "no-spare-node", "slow-storage", "failed-rotation", "stale-backup", "stale-backup-vault"),

@@ -7,7 +7,12 @@ from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import EnvironmentErrors, Finding, field_name
 from rabbitmq_ec2.settings.published import PREFIX
 from rabbitmq_ec2.settings.rules.broker import BROKER_RULES
-from rabbitmq_ec2.settings.rules.environment import ENVIRONMENT_RULES, amqp_is_encrypted, throughput_guard_has_headroom
+from rabbitmq_ec2.settings.rules.environment import (
+    ENVIRONMENT_RULES,
+    amqp_is_encrypted,
+    heartbeats_outpace_the_idle_timeout,
+    throughput_guard_has_headroom,
+)
 from rabbitmq_ec2.settings.rules.existing_resources import EXISTING_RESOURCE_RULES
 from rabbitmq_ec2.settings.rules.production import PRODUCTION_RULES
 from rabbitmq_ec2.settings.rules.protocols import PROTOCOL_RULES, PROTOCOL_WARNINGS
@@ -53,6 +58,7 @@ def warnings(environment: Environment) -> dict[str, str]:
         amqp_is_encrypted,
         erlang_on_graviton_is_checked_by_hand,
         failover_is_off_only_by_choice,
+        heartbeats_outpace_the_idle_timeout,
         queue_names_cannot_collide,
         server_boots_on_erlang_28,
         throughput_guard_has_headroom,

@@ -1,10 +1,17 @@
 """The real templates, deployed into an emulated AWS without hosts, for whoever asks what a role may do there."""
 
 import json
+import tempfile
 from collections.abc import Callable, Sequence
+from pathlib import Path
+from types import SimpleNamespace
 
 from moto.iam.models import Role
 
+from rabbitmq_ec2.cluster import commands
+from rabbitmq_ec2.cluster.clock import Clock
+from rabbitmq_ec2.constructs.bundle import describe
+from rabbitmq_ec2.node.tasks.issue_management_certificate import IssueManagementCertificate
 from tests.synth.synthesis import Synthesis
 from tests.unit.lab.emulated_aws import EmulatedAws, empty_aws
 
@@ -19,6 +26,7 @@ def deploy(synthesis: Synthesis) -> EmulatedAws:
         aws.settle()
         if kind == "cluster":
             _bring_up(aws, name, list(synthesis.resources("AWS::AutoScaling::AutoScalingGroup")))
+            issue_management_certificate(aws, synthesis.environment)
         [stack] = aws.cloudformation.describe_stacks(StackName=name)["Stacks"]
         assert stack["StackStatus"] == "CREATE_COMPLETE", (name, aws.events(name)[:5])
     return aws
@@ -33,6 +41,21 @@ def bring_archives(aws: EmulatedAws, synthesis: Synthesis) -> None:
                 aws.s3.create_bucket(Bucket=bucket, CreateBucketConfiguration=where)
             key = function["Code"]["S3Key"]
             aws.s3.put_object(Bucket=bucket, Key=key, Body=(synthesis.directory / f"asset.{key}").read_bytes())
+
+
+def issue_management_certificate(aws, environment, clock=None):
+    """Run a node agent's task, without which the load balancer would wait for its certificate."""
+    instance = SimpleNamespace(secrets={"certificate_authority": f"{environment.cluster_name}/certificate-authority"})
+    with tempfile.TemporaryDirectory() as scratch:
+        host = SimpleNamespace(
+            aws=aws,
+            clock=clock or Clock(),
+            cluster=describe(environment),
+            instance=instance,
+            paths=SimpleNamespace(run=Path(scratch)),
+            run=commands.run,
+        )
+        IssueManagementCertificate(host)()
 
 
 def without_hosts(resources):

@@ -84,7 +84,7 @@ def test_an_http_listener_on_a_network_load_balancer_is_noticed(synthesised: Syn
 
 def test_listeners_are_those_the_environment_asks_for(synthesis: Synthesis) -> None:
     access = synthesis.environment.access
-    wanted = {443 if access.management.certificate_arn else 80}
+    wanted = {80 if access.management.plain else 443}
     wanted |= {5672} if access.amqp.plain else set()
     wanted |= {5671} if access.amqp.tls else set()
     assert set(listeners(synthesis.templates["access"])) == wanted
@@ -165,7 +165,7 @@ def test_endpoints_are_published_for_the_listeners_that_are_on(synthesis: Synthe
     published = synthesis.parameters()
     assert ("amqp-endpoint" in published) == access.amqp.plain
     assert ("amqps-endpoint" in published) == access.amqp.tls
-    scheme = "https" if access.management.certificate_arn else "http"
+    scheme = "http" if access.management.plain else "https"
     assert f"'{scheme}://" in str(published["management-url"]) or published["management-url"].startswith(scheme + ":")
 
 
@@ -199,6 +199,7 @@ def test_what_operators_and_applications_need_is_published_twice(synthesis: Synt
         *("administrator-secret-arn", "monitoring-secret-arn", "backup-bucket", "backup-vault", "version"),
         *("restore-bucket", "restore-role-arn"),
         *(["backup-role-arn"] if synthesis.environment.efs.backups else []),
+        *(["management-certificate-arn"] if synthesis.environment.name == "development" else []),
     }
     assert set(published) - {"amqp-endpoint", "amqps-endpoint"} == always
     camel = {"".join(part.capitalize() for part in name.split("-")): value for name, value in published.items()}

@@ -242,7 +242,7 @@ def test_it_synthesizes_in_a_nested_stack_before_lookups_are_made():
 @pytest.mark.parametrize(
     ("arguments", "fields"),
     [
-        ({"tier": "production"}, ["access.management.certificate_arn", "alarms.recipients"]),
+        ({"tier": "production"}, ["alarms.recipients"]),
         ({"cluster_name": "Orders", "settings": {"queus": {}}}, ["cluster_name", "queus"]),
         ({"cluster_name": cdk.Aws.STACK_NAME}, ["cluster_name"]),
         (

@@ -73,6 +73,8 @@ def test_every_secret_is_generated_by_secrets_manager(synthesis: Synthesis) -> N
     secrets = {s["Name"]: s["GenerateSecretString"] for s in synthesis.properties("AWS::SecretsManager::Secret")}
     cluster = synthesis.environment.cluster_name
     users = {f"{cluster}/{user}": user for user in ("administrator", "monitoring")}
+    if synthesis.environment.name == "development":
+        assert secrets.pop(f"{cluster}/management-certificate") == {}  # a node replaces its random value
     assert set(secrets) == set(users) | {f"{cluster}/{name}" for name in SHARED_KEYS}
     for name, generated in secrets.items():
         assert (generated["PasswordLength"], generated["ExcludePunctuation"]) == (32, True)

@@ -56,6 +56,7 @@ def test_one_cause_tells_once(synthesis: Synthesis) -> None:
     if synthesis.environment.efs.throughput_guard:
         storage.add("efs-throughput-guard")
     rotation = {"rotation-function"} if synthesis.environment.secrets.rotation_days else set()
+    rotation |= {"certificate-renewal"} if synthesis.environment.name == "development" else set()
     vault = {"stale-backup-vault": {"stale-backup-vault-backup", "stale-backup-vault-staging"}}
     losses = {"healthy-nodes-below-3", "silent-node", "not-whole", "consul-leader"}
     assert causes(synthesis) == {

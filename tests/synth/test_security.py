@@ -63,7 +63,7 @@ def listening(synthesis: Synthesis) -> list[int]:
 
 
 def management_port(synthesis: Synthesis) -> int:
-    return 443 if synthesis.environment.access.management.certificate_arn else 80
+    return 80 if synthesis.environment.access.management.plain else 443
 
 
 def test_nodes_let_in_their_peers_and_the_load_balancers_port_by_port(synthesis: Synthesis) -> None:
@@ -215,12 +215,14 @@ def granted_to_a_node(synthesis: Synthesis) -> set[str]:
 
 def test_a_node_is_granted_what_its_code_calls_and_nothing_else(synthesised: Synthesiser) -> None:
     usual = {call for call in calls_of_the_node() if call.partition(":")[2] not in FOR_EBS | FOR_PROTOCOLS}
-    assert granted_to_a_node(synthesised("local")) == usual | BESIDE_CALLS
+    assert granted_to_a_node(synthesised("development")) == usual | BESIDE_CALLS
+    assert granted_to_a_node(synthesised("local")) == usual - {"secretsmanager:PutSecretValue"} | BESIDE_CALLS
 
 
 def test_volumes_and_protocols_add_the_remaining_calls(tmp_path) -> None:
     local = load("local")
-    access = local.access.model_copy(update={"protocols": Protocols(stream=True)})
+    management = local.access.management.model_copy(update={"plain": False})
+    access = local.access.model_copy(update={"protocols": Protocols(stream=True), "management": management})
     both = local.model_copy(update={"efs": None, "ebs": Ebs(backups=False), "access": access})
     own = {action for action in granted_to_a_node(synthesise(both, tmp_path)) if not action.startswith("kms:")}
     assert own == calls_of_the_node() | {"s3:ListBucket"}

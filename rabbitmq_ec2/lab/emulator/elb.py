@@ -18,6 +18,7 @@ from moto.elbv2.models import (
     elbv2_backends,
 )
 
+from rabbitmq_ec2.lab.emulator import acm
 from rabbitmq_ec2.lab.emulator.autoscaling import lifecycle
 from rabbitmq_ec2.lab.emulator.overrides import adds, around, before, completes, replaces
 from rabbitmq_ec2.lab.load_balancers import configuration
@@ -140,7 +141,7 @@ def _is_routed(group: FakeTargetGroup, instance_id: str) -> bool:
 
 
 def balancers(backend: ELBv2Backend, certificate: Path) -> tuple[configuration.LoadBalancer, ...]:
-    """The load balancers. `certificate`: what TLS and HTTPS listeners show, whatever certificate they name."""
+    """The load balancers. `certificate`: what TLS and HTTPS listeners show if ACM lacks their own."""
     return tuple(
         configuration.LoadBalancer(
             name=balancer.name,
@@ -176,7 +177,7 @@ def _listener(backend: ELBv2Backend, listener: FakeListener, certificate: Path) 
         port=int(listener.port),
         protocol=protocol,
         target_group=backend.target_groups[arns[0]].name if arns else None,
-        certificate=certificate if protocol in ("TLS", "HTTPS") else None,
+        certificate=acm.shown_by(backend, listener, certificate) if protocol in ("TLS", "HTTPS") else None,
         redirect_to_https=data.get("RedirectConfig", {}).get("Protocol") == "HTTPS",
     )
 

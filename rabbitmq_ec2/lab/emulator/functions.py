@@ -180,10 +180,12 @@ def call_what_is_due(region: str, minute: int) -> None:
             raise ValueError(f"{rule.name}: lab/emulator/functions.py does not know {rule.scheduled_expression}")
         if minute % int(every[1]) == 0:
             for target in rule.targets:
-                _call_for(rule.arn, region, target["Arn"], datetime.fromtimestamp(60 * minute, UTC))
+                _call_for(rule.arn, region, target, datetime.fromtimestamp(60 * minute, UTC))
 
 
-def _call_for(rule: str, region: str, arn: str, due: datetime) -> None:
+def _call_for(rule: str, region: str, target: dict[str, Any], due: datetime) -> None:
+    arn = target["Arn"]
+    event = json.loads(target["Input"]) if "Input" in target else {"time": f"{due:%Y-%m-%dT%H:%M:%SZ}"}
     function = get_backend(ACCOUNT, region).get_function(arn)
     statements = [{k: v for k, v in s.items() if k != "FunctionName"} for s in function.policy.statements]  # moto's own
     policy = json.dumps({"Statement": statements})
@@ -196,7 +198,7 @@ def _call_for(rule: str, region: str, arn: str, due: datetime) -> None:
     call = Call(region, arn)
 
     def report() -> None:
-        if failure := call({"time": f"{due:%Y-%m-%dT%H:%M:%SZ}"}):
+        if failure := call(event):
             log.error("%s: %s", call.name, failure)
 
     threading.Thread(target=report, daemon=True).start()

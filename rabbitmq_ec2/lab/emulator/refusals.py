@@ -439,6 +439,12 @@ REFUSALS = {
         "You are not authorized to use launch template: {template}",
         "https://github.com/eksctl-io/eksctl/issues/1603",
     ),
+    "certificate-in-use": Refusal(
+        "delete a certificate that a listener uses",
+        "ResourceInUseException",
+        "Certificate {arn} in account {account} is in use.",
+        "https://docs.aws.amazon.com/acm/latest/APIReference/API_DeleteCertificate.html",
+    ),
     "endpoint-in-shared-vpc": Refusal(
         "create an endpoint in another account's VPC",
         "OperationNotPermitted",  # assumed: public reports give only the message

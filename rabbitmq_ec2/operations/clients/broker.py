@@ -5,7 +5,7 @@ The nodes have the same client for the API of their own, on loopback.
 
 import re
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -16,6 +16,7 @@ from requests.adapters import HTTPAdapter
 from urllib3.util import Retry
 
 from messaging.pika_publisher import connection_parameters
+from rabbitmq_ec2.cluster import management_certificate
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.loopback import CUT_OFF, Answer, decoded
@@ -27,9 +28,17 @@ AMQP_SECONDS = 10.0
 """The longest wait for an answer over AMQP."""
 
 
-def broker_of(deployment: Deployment) -> Broker:
-    """The cluster's API, for its administrator. Raises OperationError when AWS does not say where it is."""
-    return broker_at(deployment.parameter("management-url"), deployment.credentials("administrator"))
+def broker_of(deployment: Deployment, login: Credentials | None = None) -> Broker:
+    """The cluster's API, by default for its administrator. Raises OperationError when AWS does not say where it is."""
+    url = deployment.parameter("management-url")
+    login = login or deployment.credentials("administrator")
+    # What is deployed decides, because the environment file may be ahead of it.
+    if management_certificate.PARAMETER not in deployment.parameters():
+        return broker_at(url, login)
+
+    environment = deployment.environment
+    lab_name = f"lab.{environment.region}.elb.amazonaws.com" if environment.is_emulated else None
+    return broker_at(url, login, partial(TrustingAdapter, authority=deployment.authority(), server_name=lab_name))
 
 
 def amqp_parameters(deployment: Deployment, vhost: str, name: str, *, prefer_tls: bool = False) -> pika.URLParameters:
@@ -63,13 +72,13 @@ def amqp_endpoint(deployment: Deployment, *, prefer_tls: bool = False) -> str:
     return next(endpoints[kind] for kind in kinds if kind in endpoints)
 
 
-def broker_at(url: str, credentials: Credentials) -> Broker:
-    """The API at one URL."""
+def broker_at(url: str, credentials: Credentials, https: Callable[..., HTTPAdapter] = TrustingAdapter) -> Broker:
+    """The API at one URL. `https` makes the adapters that verify its certificate."""
     http = requests.Session()
     http.auth = (credentials.username, credentials.password)
     # Just after a node is lost the load balancer may still send a request there.
     retries = Retry(total=3, backoff_factor=1, status_forcelist=(502, 503, 504), raise_on_status=False)
-    adapter = TrustingAdapter if url.startswith("https:") else HTTPAdapter
+    adapter = https if url.startswith("https:") else HTTPAdapter
     for scheme in ("http://", "https://"):
         http.mount(scheme, adapter(max_retries=retries))
     http.mount(f"{url.rstrip('/')}/api/health/", adapter())  # there 503 is an answer

@@ -41,8 +41,18 @@ def _load(context: ssl.SSLContext, variable: str) -> None:
 
 
 class TrustingAdapter(HTTPAdapter):
-    """Verifies servers with `tls_context`."""
+    """Verifies servers with `tls_context`, which also trusts the PEM certificates in `authority`.
+
+    `server_name` is the name to expect in a server's certificate, if that is not the URL's.
+    """
+
+    def __init__(self, *, authority: str = "", server_name: str | None = None, **options: Any) -> None:
+        self._authority, self._server_name = authority, server_name
+        super().__init__(**options)
 
     def init_poolmanager(self, *arguments: Any, **named: Any) -> None:
         """Called by requests."""
-        super().init_poolmanager(*arguments, ssl_context=tls_context(), **named)
+        context = tls_context()
+        if self._authority:
+            context.load_verify_locations(cadata=self._authority)
+        super().init_poolmanager(*arguments, ssl_context=context, server_hostname=self._server_name, **named)

@@ -222,6 +222,14 @@ def certificate_has_an_effect(environment: Environment) -> Iterator[Violation]:
             "Set tls: true, or remove it.",
         )
 
+    management = environment.access.management
+    if management.plain and management.certificate_arn:
+        yield Violation(
+            ("access", "management", "plain"),
+            "the management UI has one listener, and certificate_arn asks for HTTPS",
+            "Remove one of the two.",
+        )
+
 
 def idle_timeout_has_an_effect(environment: Environment) -> Iterator[Violation]:
     """AWS fixes the idle timeout of TLS that ends at the load balancer."""
@@ -232,6 +240,26 @@ def idle_timeout_has_an_effect(environment: Environment) -> Iterator[Violation]:
             f"applies to the plain listener, which is off; AWS fixes a TLS listener's at {_TLS_IDLE_SECONDS} seconds",
             "Remove it.",
         )
+
+
+def heartbeats_outpace_the_idle_timeout(environment: Environment) -> Iterator[Violation]:
+    """RabbitMQ looks for silence twice in each timeout, so a connection can be silent for nearly a whole one."""
+    amqp = environment.access.amqp
+    timeouts = (
+        _TLS_IDLE_SECONDS if listener.tls and amqp.certificate_arn else amqp.idle_timeout_seconds
+        for _, listener in environment.access.listeners
+    )
+    idle = min(timeouts, default=amqp.idle_timeout_seconds)
+
+    for key in ("heartbeat", "stream.heartbeat"):
+        seconds = environment.broker.config.get(key, "")
+        if seconds.isdecimal() and not 0 < int(seconds) < idle:
+            yield Violation(
+                ("broker", "config", key),
+                f"the load balancer drops a connection that is silent for {idle} seconds, and this heartbeat timeout "
+                "does not prevent that",
+                f"Set it to between 1 and {idle - 1}, or remove it.",
+            )
 
 
 def amqp_certificate_is_at_home(environment: Environment) -> Iterator[Violation]:

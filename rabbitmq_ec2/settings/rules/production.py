@@ -35,11 +35,11 @@ def amqp_is_not_world_open(environment: Environment) -> Iterator[Violation]:
 
 def management_is_encrypted(environment: Environment) -> Iterator[Violation]:
     """HTTPS for the management UI and API."""
-    if environment.tier == "production" and environment.access.management.certificate_arn is None:
+    if environment.tier == "production" and environment.access.management.plain:
         yield Violation(
-            ("access", "management", "certificate_arn"),
-            "production: without a certificate, administrators' passwords cross the network unencrypted",
-            "Set the ARN of an ACM certificate in this Region and account.",
+            ("access", "management", "plain"),
+            "production: administrators' passwords would cross the network unencrypted",
+            "Remove it. Without a certificate_arn, the certificate is from the cluster's CA.",
         )
 
 

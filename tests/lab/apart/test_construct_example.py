@@ -3,9 +3,11 @@
 import json
 import os
 import shutil
+import socket
 import ssl
 import subprocess
 import sys
+from urllib.parse import urlsplit
 
 import boto3
 import pika
@@ -77,6 +79,10 @@ def read_as_the_service(user):
 def test_the_cluster_serves_is_operated_without_a_file_and_is_destroyed(example):
     example.operate("rotate", "monitoring", "--yes")
     status = json.loads(example.operate("status", "--json"))
+    assert status["endpoints"]["management-url"].startswith("https://")
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((urlsplit(status["endpoints"]["management-url"]).hostname, 80))
+    example.operate("verify")
     node = status["nodes"][0]["name"]
     assert "Shop stack" in example.run("lab", "shell", "--env", LAB, node, "--", "cat", "/etc/motd")
     assert "eu-west-1a" in example.operate("logs")

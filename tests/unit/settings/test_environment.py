@@ -313,10 +313,16 @@ PRODUCTION = [
         "the internet, or a large part",
     ),
     wrong(
-        "management without a certificate",
-        {"access.management.certificate_arn": None},
-        "access.management.certificate_arn",
-        "production: without a certificate",
+        "management over HTTP",
+        {"access.management.certificate_arn": None, "access.management.plain": True},
+        "access.management.plain",
+        "production: administrators' passwords",
+    ),
+    wrong(
+        "management over HTTP with a certificate",
+        {"tier": "staging", "access.management.plain": True},
+        "access.management.plain",
+        "has one listener",
     ),
     wrong(
         "a second vault without daily backups",

@@ -61,6 +61,8 @@ def wanted(request: Request) -> Iterable[tuple[str, Resource]]:
             needed += [
                 (use, key_through(key_id, request.region, "secretsmanager")) for use in _SECRET_KEY_ACTIONS.values()
             ]
+    if action == "acm:ImportCertificate" and request.parameters.get("Tags"):
+        needed.append(("acm:AddTagsToCertificate", needed[0][1]))
     if action == "ec2:AttachVolume":
         needed += _volume_key(request)
     if action == "cloudformation:DescribeStacks" and "StackName" not in request.parameters:
@@ -246,6 +248,11 @@ def _secret(request: Request) -> Iterable[Resource]:
     return [Resource(secret.arn, getattr(secret, "policy", None))]
 
 
+def _certificate(request: Request) -> Iterable[Resource]:
+    """A first import has no ID yet."""
+    return [Resource(request.parameters.get("CertificateArn", f"arn:aws:acm:{request.region}:{ACCOUNT}:certificate/*"))]
+
+
 def _topic(request: Request) -> Iterable[Resource]:
     arn = request.parameters["TopicArn"]
     topic = sns_backends[ACCOUNT][request.region].topics.get(arn)
@@ -316,6 +323,7 @@ _Find = Callable[[Request], Iterable[Resource]]
 _RESOURCES: Mapping[str, _Find] = {
     f"{service}:{operation}": find
     for service, find, operations in (
+        ("acm", _certificate, "DeleteCertificate GetCertificate ImportCertificate"),
         ("autoscaling", _none, "DescribeAutoScalingGroups DescribeInstanceRefreshes DescribeScalingActivities"),
         ("autoscaling", _group, "CompleteLifecycleAction RecordLifecycleActionHeartbeat SetInstanceHealth"),
         ("autoscaling", _group, "TerminateInstanceInAutoScalingGroup UpdateAutoScalingGroup"),

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from rabbitmq_ec2.cluster import management_certificate
 from rabbitmq_ec2.cluster.protocols import STREAM
 from rabbitmq_ec2.operations.clients.aws import Aws, listed
 from rabbitmq_ec2.operations.clients.broker import amqp_endpoint
@@ -36,7 +37,7 @@ from rabbitmq_ec2.settings import published
 from rabbitmq_ec2.settings.instance_types import INSTANCE_TYPES
 
 TOLD = (
-    *("administrator-secret-arn", "artifact-bucket", "management-url"),
+    *("administrator-secret-arn", "artifact-bucket", "management-url", management_certificate.PARAMETER),
     *("amqp-endpoint", "amqps-endpoint", streams.PLAIN, streams.TLS),
 )
 """What the clients must know of the deployment."""
@@ -115,6 +116,8 @@ def _machine(deployment: Deployment, plan: Plan, instance_type: str, say: Say, l
 def _orders(name: str, deployment: Deployment, plan: Plan, instance_type: str) -> dict[str, Any]:
     """What `stacks.load_client` reads. Nothing in it is secret."""
     environment = deployment.environment
+    has_own_management = management_certificate.PARAMETER in deployment.parameters()
+    uses_cluster_ca = has_own_management or not environment.access.amqp.certificate_arn
     return {
         "surroundings": _surroundings(deployment, plan, instance_type),
         "orders": {
@@ -122,7 +125,7 @@ def _orders(name: str, deployment: Deployment, plan: Plan, instance_type: str) -
             "environment": published.to_document(environment),
             "plan": asdict(plan),
             "parameters": {key: value for key, value in deployment.parameters().items() if key in TOLD},
-            "authority": "" if environment.access.amqp.certificate_arn else deployment.authority(),
+            "authority": deployment.authority() if uses_cluster_ca else "",
             "ca_bundle": private_authorities(),
             "minutes": math.ceil((plan.duration + plan.longest_delay) / 60) + SPARE_MINUTES,
         },
