@@ -5,7 +5,8 @@ from pika.exceptions import NackError
 
 from rabbitmq_ec2.operations.draft_teams.draft import Draft
 from rabbitmq_ec2.operations.draft_teams.export import parse_export
-from rabbitmq_ec2.operations.errors import OperationError
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.migrate.clusters.view import look
 from rabbitmq_ec2.operations.migrate.definitions import topology
 from rabbitmq_ec2.operations.migrate.federate import federation
 from rabbitmq_ec2.operations.migrate.federate.link_queues import LinkQueues
@@ -100,6 +101,57 @@ def test_off_keeps_a_backlog_until_the_target_takes_it(pair, tmp_path, monkeypat
         shop.federation.off()
         assert {*received, *shop.take(shop.target, "jobs")} == set(range(50))
         assert shop.federation.left() == []
+
+
+def test_a_second_migration_is_refused_and_the_first_keeps_its_links(pair, tmp_path):
+    (tmp_path / "second").mkdir()
+    with (
+        Migrating(*pair, tmp_path, worker={"consumes": ["jobs"]}) as first,
+        Migrating(*pair, tmp_path / "second", mailer={"consumes": ["jobs"]}) as second,
+        first.channel(first.source) as channel,
+    ):
+        declare(channel, "jobs", "events")
+        first.copy_topology()
+        first.call("federate", "on")
+
+        for command in ("federate on", "federate off", "abort"):
+            assert first.vhost in second.call(*command.split(), expect=ExitCode.REFUSED)
+
+        publish(channel, "events", range(40))
+        first.federation.off()
+        assert first.take(first.target, "jobs") == list(range(40))
+
+
+@pytest.mark.expects_crash(process="rabbit_federation", reason="shutdown|CONNECTION_FORCED|auth_failure", loops=True)
+def test_a_links_queue_that_expired_and_came_back_fails_verify(pair, tmp_path):
+    with Migrating(*pair, tmp_path, worker={"consumes": ["jobs", "idle"]}) as shop:
+        with shop.channel(shop.source) as channel:
+            declare(channel, "jobs", "events")
+            declare(channel, "idle", "quiet")
+        shop.copy_topology()
+        links = shop.federation.on()
+
+        # With its login closed, each link stays down, and its queue expires after 1 s instead of an hour.
+        queues = LinkQueues(shop.sides)
+        shop.sides.source.dismiss(f"federation {shop.vhost}")
+        until(lambda: not queues.consumed(links))
+        with shop.channel(shop.source) as channel:
+            publish(channel, "events", range(40))
+            until(lambda: look(shop.sides.source).incoming[shop.vhost, "events"] == 40)
+        soon = {"pattern": "^federation: ", "apply-to": "queues", "definition": {"expires": 1000}}
+        shop.source.api("PUT", f"policies/{shop.vhost}/soon", soon)
+        until(lambda: len(shop.source.api("GET", f"queues/{shop.vhost}")) == 2)
+        shop.source.api("DELETE", f"policies/{shop.vhost}/soon")
+
+        shop.federation.on()
+        shop.federation.off()
+        assert len(shop.take(shop.source, "jobs")) == 40
+        assert shop.take(shop.target, "jobs") == []
+
+        said = shop.call("verify", "--absent", "worker", expect=1)
+        assert "--accept-expired 'federation: events -> new'" in said
+        assert "quiet" not in said
+        shop.call("verify", "--absent", "worker", "--accept-expired", "federation: events -> new")
 
 
 @pytest.mark.drill

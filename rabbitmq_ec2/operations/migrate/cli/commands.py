@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from rabbitmq_ec2.operations.cli import Json, console, show
+from rabbitmq_ec2.operations.cli import Json, Yes, console, progress_to, show
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.cli.switch_commands import (
     SHEET,
@@ -18,6 +18,7 @@ from rabbitmq_ec2.operations.migrate.cli.switch_commands import (
 )
 from rabbitmq_ec2.operations.migrate.cli.topology_command import topology
 from rabbitmq_ec2.operations.migrate.cli.wave_commands import abort, back, run, status, verify
+from rabbitmq_ec2.operations.migrate.clusters.claim import REMEDY, Claim
 from rabbitmq_ec2.operations.migrate.clusters.sides import open_side
 from rabbitmq_ec2.operations.migrate.clusters.view import look
 from rabbitmq_ec2.operations.migrate.file.model import Cluster, input_files, schema_text
@@ -28,6 +29,8 @@ from rabbitmq_ec2.operations.migrate.plan.shared_users import shared_users
 from rabbitmq_ec2.operations.migrate.preflight.checks import CHECKS
 from rabbitmq_ec2.operations.migrate.preflight.connectivity import reachable
 from rabbitmq_ec2.operations.migrate.preflight.facts import read_case
+from rabbitmq_ec2.operations.migrate.procedure.takeover import take_over, temporary_objects
+from rabbitmq_ec2.settings.findings import Finding
 from rabbitmq_ec2.terminal import Text
 
 migrate_commands = typer.Typer(
@@ -88,6 +91,9 @@ def preflight(sheet: Sheet = SHEET, as_json: Json = False) -> None:
     migration, sides = open_sheet(sheet)
     case = read_case(migration, sides)
     found = [finding for check in (*CHECKS, reachable) for finding in check(case)]
+    found += [
+        Finding("no-go", "that migration's operator", rival, REMEDY) for rival in Claim(migration, sides).rivals()
+    ]
     worst_first = [finding for severity in _VERDICTS for finding in found if finding.severity == severity]
     verdict, code = _VERDICTS[worst_first[0].severity if worst_first else "note"]
     lines = []
@@ -129,6 +135,27 @@ def plan(
 
 for wave_command in (run, status, back, abort, verify):
     command(migrate_commands)(wave_command)
+
+
+@command(migrate_commands)
+def takeover(sheet: Sheet = SHEET, yes: Yes = False) -> None:
+    """End an abandoned migration that uses one of the sheet's clusters. Its messages stay where they are.
+
+    Use it only if that migration can be neither finished nor aborted with its own sheet.
+    """
+    migration, sides = open_sheet(sheet)
+    rivals = Claim(migration, sides).rivals()
+    if not rivals:
+        console.print("no other migration uses these clusters, so nothing was changed")
+        return
+
+    show({}, False, [*rivals, *(f"remove   {item}" for item in temporary_objects(sides))])
+    if not yes:
+        console.print("dry run: nothing was changed. With --yes, that migration's messages stop moving", soft_wrap=True)
+        return
+
+    take_over(migration, sides, progress_to(False))
+    console.print("the other migration has ended. Its messages are where they were")
 
 
 @migrate_commands.command()

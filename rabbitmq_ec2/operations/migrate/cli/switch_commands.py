@@ -12,6 +12,7 @@ import typer
 from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.operations.cli import P, console, progress_to, reported
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.migrate.clusters.claim import Claim
 from rabbitmq_ec2.operations.migrate.clusters.plugins import disable, enable
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides, answered, open_sides
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger
@@ -76,12 +77,16 @@ def plugins_on(sheet: Sheet = SHEET) -> None:
 def plugins_off(sheet: Sheet = SHEET) -> None:
     """Disable the plugins. Refused while a link or shovel exists."""
     migration, sides = open_sheet(sheet)
+    claim = Claim(migration, sides)
+    claim.require()
+
     if left := [*Federation(migration, sides, progress_to(False)).left(), *map(str, Shovels(sides).there())]:
         remedy = "`migrate shovel off` and `migrate federate off` come first."
         raise OperationError(f"the plugins are in use: {', '.join(left[:5])}", remedy, ExitCode.REFUSED)
     parameters.require_unused(sides.target)
     Renewal(sides).stop()
     disable(sides.target)
+    claim.release_target()
     console.print("the plugins are disabled on every target node, except those in broker.plugins")
 
 
@@ -89,6 +94,7 @@ def plugins_off(sheet: Sheet = SHEET) -> None:
 def federate_on(sheet: Sheet = SHEET) -> None:
     """Federate the sheet's exchanges, except those whose copies would do harm. Run it again after bindings change."""
     migration, sides = open_sheet(sheet)
+    Claim(migration, sides).take()
     Federation(migration, sides, progress_to(False)).on()
     keep_plan(migration, sides)
     Ledger(sides).note("federation")
@@ -98,8 +104,12 @@ def federate_on(sheet: Sheet = SHEET) -> None:
 def federate_off(sheet: Sheet = SHEET) -> None:
     """Remove all federation links, once they have delivered their backlog to the target."""
     migration, sides = open_sheet(sheet)
+    claim = Claim(migration, sides)
+    claim.require()
+
     Federation(migration, sides, progress_to(False)).off()
     Ledger(sides).strike("federation")
+    claim.release_target()
 
 
 @command(shovel, "on")
@@ -114,6 +124,8 @@ def shovel_on(
     they are still needed.
     """
     migration, sides = open_sheet(sheet)
+    claim = Claim(migration, sides)
+    claim.take()
     warn_of_untested_series(sides)
     keep_plan(migration, sides)
 
@@ -131,6 +143,7 @@ def shovel_on(
         if state.is_over:
             state = emptying.end()
             if state.is_over:
+                claim.release_target()
                 console.print(_ended(state), soft_wrap=True)
                 return
             say(state)
@@ -151,16 +164,22 @@ def shovel_off(
     ] = None,
 ) -> None:
     """Remove the shovels, once the source is empty and the longest delay has passed."""
+    migration, sides = open_sheet(sheet)
+    claim = Claim(migration, sides)
+    claim.require()
+
     if queue is not None:
-        _remove_failed(*open_sheet(sheet), queue)
+        _remove_failed(migration, sides, queue)
         return
 
-    emptying = Emptying(*open_sheet(sheet), ignore or ())
+    emptying = Emptying(migration, sides, ignore or ())
     if now:
         emptying.remove()
     elif not (state := emptying.end()).is_over:
         remedy = "Wait, or leave it on the source with --now."
         raise OperationError(f"the shovels are still needed: {_described(state)}", remedy, ExitCode.REFUSED)
+
+    claim.release_target()
     console.print("no shovel is left")
 
 

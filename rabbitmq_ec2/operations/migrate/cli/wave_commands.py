@@ -1,7 +1,7 @@
 """`migrate run|status|back|abort|verify`: the commands that move waves and check the result."""
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from typing import Annotated
@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 from rich.prompt import Confirm
 
+from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.operations.cli import Json, console, errors, progress_to, show
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.cli.switch_commands import (
@@ -18,12 +19,13 @@ from rabbitmq_ec2.operations.migrate.cli.switch_commands import (
     open_sheet,
     warn_of_untested_series,
 )
+from rabbitmq_ec2.operations.migrate.clusters.claim import Claim
 from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import REMEDY, fixed_limit_obstacle, version_of
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import ARRIVED, WAVE, Ledger
-from rabbitmq_ec2.operations.migrate.clusters.view import look
+from rabbitmq_ec2.operations.migrate.clusters.view import Place, look
 from rabbitmq_ec2.operations.migrate.definitions import parameters
-from rabbitmq_ec2.operations.migrate.federate.federation import Federation, demand_plugin
+from rabbitmq_ec2.operations.migrate.federate.federation import Federation, Say, demand_plugin
 from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.plan.numbering import current_plan, keep_plan
 from rabbitmq_ec2.operations.migrate.plan.progress import missing
@@ -37,7 +39,7 @@ from rabbitmq_ec2.operations.migrate.procedure.run import Move, following_meanwh
 from rabbitmq_ec2.operations.migrate.procedure.screen import Screen
 from rabbitmq_ec2.operations.migrate.procedure.stalls import stalled_consumers
 from rabbitmq_ec2.operations.migrate.procedure.status import status as status_of
-from rabbitmq_ec2.operations.migrate.shovel.expiry import Expirations, unchecked_on_target
+from rabbitmq_ec2.operations.migrate.shovel.expiry import Expirations
 from rabbitmq_ec2.operations.migrate.shovel.following import Follower
 from rabbitmq_ec2.operations.migrate.shovel.renewal import Renewal
 from rabbitmq_ec2.operations.migrate.shovel.shovels import PLUGIN
@@ -46,6 +48,10 @@ from rabbitmq_ec2.operations.migrate.shovel.waiting_reasons import described
 Absent = Annotated[
     list[str] | None,
     typer.Option("--absent", help="A migrated service that connects only intermittently. Repeatable."),
+]
+
+AcceptExpired = Annotated[
+    list[str] | None, typer.Option(help="A queue that expired during the migration, whose loss you accept. Repeatable.")
 ]
 
 _STOPPED = (
@@ -65,10 +71,13 @@ def run(
     federation = Federation(migration, sides, progress_to(False))
     demand_plugin(sides.target, PLUGIN)
     warn_of_untested_series(sides)
+    claim = Claim(migration, sides)
+    claim.require()
     if federation.troubles():
         remedy = "`migrate federate on` starts them, and `migrate federate off` removes them."
         raise OperationError("not every federation link runs", remedy, ExitCode.REFUSED)
 
+    claim.take()
     keep_plan(migration, sides)
     plan = current_plan(migration, sides)
     source, target = look(sides.source), look(sides.target)
@@ -106,6 +115,7 @@ def back(  # `battery` is the released name
     battery: Annotated[int, typer.Argument(min=1, metavar="WAVE", help="Its number in `migrate plan`.")],
     sheet: Sheet = SHEET,
     absent: Absent = None,
+    accept_expired: AcceptExpired = None,
 ) -> None:
     """Roll one wave back to the source, with its messages. Other waves are not affected."""
     migration, sides = open_sheet(sheet)
@@ -113,17 +123,12 @@ def back(  # `battery` is the released name
     if not chosen:
         raise OperationError(f"there is no wave {battery}", "`migrate plan` has their numbers.", ExitCode.BAD_INPUT)
 
-    patiently(partial(Ledger(sides).strike, ARRIVED))
-    patiently(partial(warn_of_untested_series, sides))
+    _begin_rollback(migration, sides)
     _return(migration, sides, chosen, _known(migration, absent), awaits_backlog=True)
     _note(kept_streams(migration, sides.target))
 
-    source = look(sides.source)
-    _note(unchecked_on_target(chosen[0].queues(), source, look(sides.target)))
-    if losses := Expirations(migration, sides).losses(source, among=chosen[0].queues()):
-        _note(losses)
-        problem = f"wave {battery} is on the source, but a queue expired there"
-        raise OperationError(problem, "See docs/migration.md#queues-that-expire.", ExitCode.NOT_READY)
+    _accept(migration, sides, accept_expired, progress_to(False))
+    _require_no_loss(migration, sides, f"wave {battery} is", among={*chosen[0].queues(), *chosen[0].fed})
 
     console.print(
         f"safe: wave {battery} is on the source, and no backlog of it waits on the target. "
@@ -138,16 +143,17 @@ def abort(
         list[str] | None,
         typer.Option(metavar="NAME", help="A shovel or upstream that may go on delivering to the target. Repeatable."),
     ] = None,
+    accept_expired: AcceptExpired = None,
 ) -> None:
     """Roll back all waves, the last one first, return the target's messages, and remove links and shovels.
 
-    No message is deleted. Exit code 1: something is left on the target, or its own shovel or upstream can add more.
+    No message is deleted. Exit code 1: something is left on the target, its own shovel or upstream can add more, or a
+    queue has expired with its backlog.
     """
     migration, sides = open_sheet(sheet)
     absent = _known(migration, absent)
     plan = current_plan(migration, sides)
-    patiently(partial(Ledger(sides).strike, ARRIVED))
-    patiently(partial(warn_of_untested_series, sides))
+    _begin_rollback(migration, sides)
     for warning in inbound_relays(migration, sides, keep or ()):
         console.print(f"warning: {warning}", soft_wrap=True)
 
@@ -164,11 +170,11 @@ def abort(
         remedy = "Keep the target, because these may be the only copies. Fix each, and run `migrate abort` again."
         raise OperationError("the rollback is not complete", remedy, ExitCode.NOT_READY)
 
-    source = look(sides.source)
     _note(staying_on_target(migration, sides))
-    _note(unchecked_on_target(migration.queues(), source, look(sides.target)))
-    _note(Expirations(migration, sides).losses(source, remedy="Tell its owners"))
     Renewal(sides).stop()
+    _accept(migration, sides, accept_expired, say)
+    _require_no_loss(migration, sides, "the services are")
+
     close_aborted(migration, sides)
     console.print(
         "safe: the services are on the source, their queues on the target have been emptied, "
@@ -181,16 +187,13 @@ def verify(
     absent: Absent = None,
     as_json: Json = False,
     ignore: Ignore = None,
-    accept_expired: Annotated[
-        list[str] | None, typer.Option(help="A queue that expired on the source, whose loss you accept. Repeatable.")
-    ] = None,
+    accept_expired: AcceptExpired = None,
 ) -> None:
     """Check for leftover services, messages, links, shovels, dead letters and users. Exit code 1: there are some."""
     migration, sides = open_sheet(sheet)
     federation = Federation(migration, sides, progress_to(as_json))
-    if accept_expired:
-        for name in sorted(Expirations(migration, sides).accept(accept_expired, look(sides.source))):
-            progress_to(as_json)(f"warning: --accept-expired {name} has no effect, because no such loss is recorded")
+    Claim(migration, sides).require_source()
+    _accept(migration, sides, accept_expired, progress_to(as_json))
 
     left = leftovers(migration, sides, current_plan(migration, sides), federation, absent or (), ignore or ())
     if not left:
@@ -231,6 +234,26 @@ def _move(
                 _gate(f"Continue with wave {remaining[position].number}?")
 
 
+def _begin_rollback(migration: Migration, sides: Sides) -> None:
+    """A rollback waits for a cluster that loses a node, but not for another migration."""
+    patiently(Claim(migration, sides).take, despite=(Unreachable,))
+    patiently(partial(Ledger(sides).strike, ARRIVED))
+    patiently(partial(warn_of_untested_series, sides))
+
+
+def _accept(migration: Migration, sides: Sides, names: list[str] | None, say: Say) -> None:
+    if names:
+        for name in sorted(Expirations(migration, sides).accept(names, look(sides.source), look(sides.target))):
+            say(f"warning: --accept-expired {name} has no effect, because no such loss is recorded")
+
+
+def _require_no_loss(migration: Migration, sides: Sides, who: str, among: Collection[Place] | None = None) -> None:
+    if losses := Expirations(migration, sides).losses(look(sides.source), look(sides.target), among):
+        show({}, False, [f"lost     {loss}" for loss in losses])
+        remedy = "Accept each loss as its line says, and run this again (docs/migration.md#queues-that-expire)."
+        raise OperationError(f"{who} on the source, but a queue expired", remedy, ExitCode.NOT_READY)
+
+
 def _known(migration: Migration, absent: list[str] | None) -> list[str]:
     for name in sorted(set(absent or ()) - migration.services.keys()):
         console.print(f"warning: --absent {name} has no effect, because the sheet has no such service", soft_wrap=True)
@@ -259,7 +282,7 @@ def _follow_last_time(migration: Migration, sides: Sides, absent: list[str]) -> 
     outcome = Follower(migration, sides).follow(source, target, forward_intent(migration, absent))
     _note(described(outcome.obstacles))
     _note(stalled_consumers(migration.queues(), sides.target, target))
-    _note(Expirations(migration, sides).losses(source))
+    _note(Expirations(migration, sides).losses(source, target))
     _note(unconfirmed_publishers(migration, target))
     Emptying(migration, sides).start_waiting(source, knows_ignored=False)
     Ledger(sides).note(ARRIVED)

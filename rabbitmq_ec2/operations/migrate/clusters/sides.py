@@ -41,11 +41,21 @@ class Side:
     deployment: Deployment | None = None
     """If it is one of this project."""
 
+    @property
+    def address(self) -> str:
+        """The host and port of `amqp`."""
+        return urlsplit(self.amqp).netloc
+
+    @cached_property
+    def has_message_rates(self) -> bool:
+        """Whether its statistics count messages. Raises Unreachable."""
+        return bool(self.broker.get("overview", dict).get("rates_mode") != "none")
+
     @cached_property
     def identity(self) -> str:
-        """RabbitMQ's ID of the cluster, which outlasts a change of its address or name. Raises Unreachable."""
+        """RabbitMQ's ID of the cluster, which clusters from one export can share. Raises Unreachable."""
         path = "global-parameters/internal_cluster_id"
-        return str(self.broker.get(path, dict)["value"]) if self.broker.has(path) else urlsplit(self.amqp).netloc
+        return str(self.broker.get(path, dict)["value"]) if self.broker.has(path) else self.address
 
     def uri(self, user: Credentials, vhost: str) -> str:
         """For a link of the other cluster. Has the password in it, so it goes to that cluster and nowhere else."""

@@ -7,15 +7,22 @@ Each source has its own entries. They are in the parameter `migration`, where ea
 another source's unfinished migration is using that. It also has the marks of all verified migrations.
 """
 
-from datetime import UTC, datetime
+import json
+from collections.abc import Collection, Iterable
+from datetime import datetime
 from typing import Any
 
-from rabbitmq_ec2.cluster.broker import quoted
-from rabbitmq_ec2.operations.migrate.clusters.sides import Sides, remove
+from rabbitmq_ec2.operations.migrate.clusters import source_token
+from rabbitmq_ec2.operations.migrate.clusters.global_parameters import load, now, store
+from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
+from rabbitmq_ec2.operations.migrate.clusters.view import Place
 
 _SHARED = "migration"
-_SOURCE = "source "  # says whose the other entries are. Those of releases up to 0.11 are any source's
 _VERIFIED = "verified "
+
+# These say whose the other entries are. Releases up to 0.11 wrote neither, and 0.12 only the cluster ID.
+_SOURCE = "source "
+_TWIN = "twin "  # followed by the source's token
 
 WAVE = "battery {}"  # the entry of a wave that has moved, under its released name
 ARRIVED = "arrived"  # from the end of `run` until a rollback begins
@@ -26,69 +33,85 @@ class Ledger:
 
     def __init__(self, sides: Sides) -> None:
         self._source = sides.source
-        self._broker = sides.target.broker
+        self._target = sides.target
 
     def read(self) -> dict[str, datetime]:
         """All entries."""
-        _, stored = self._find()
+        _, stored = self._find(source_token.read(self._source))
         return {key: datetime.fromisoformat(value) for key, value in _entries(stored).items()}
 
     def note(self, *entries: str) -> None:
         """Write them down with the present time, unless they are there."""
-        name, stored = self._find()
-        self._update(name, stored, {**dict.fromkeys(entries, _now()), **_entries(stored)})
+        self.replace((), entries)
 
     def strike(self, *entries: str) -> None:
         """Take them out."""
-        name, stored = self._find()
-        self._update(name, stored, {key: value for key, value in _entries(stored).items() if key not in entries})
+        self.replace(entries, ())
+
+    def replace(self, old: Collection[str], new: Collection[str]) -> None:
+        """Strike and note in one write. An entry that is in both keeps its time."""
+        if not (old or new):
+            return
+
+        token = source_token.read(self._source)
+        name, stored = self._find(token)
+        kept = {key: value for key, value in _entries(stored).items() if key in new or key not in old}
+        entries = {**dict.fromkeys(new, now()), **kept}
+        if entries == _entries(stored):
+            return
+
+        if entries and not token:
+            token = source_token.issue(self._source)
+            name, stored = self._find(token)
+
+        marks = {key: value for key, value in stored.items() if key.startswith(_VERIFIED)}
+        owner = dict.fromkeys((_SOURCE + self._source.identity, _TWIN + token), now()) if entries else {}
+        store(self._target, name, stored, marks | owner | entries)
 
     def close(self, scope: str, *, is_verified: bool = False) -> None:
         """Remove all entries, and set or remove the mark of the migration that `scope` describes."""
-        self._update(*self._find(), {})
+        self.strike(*self.read())
 
-        stored = self._load(_SHARED)
+        stored = load(self._target, _SHARED)
         mark = _VERIFIED + scope
         others = {key: value for key, value in stored.items() if key != mark}
-        self._store(_SHARED, stored, {mark: _now(), **stored} if is_verified else others)
+        store(self._target, _SHARED, stored, {mark: now(), **stored} if is_verified else others)
 
     def is_verified(self, scope: str) -> bool:
         """Whether `close` has marked it, and no migration of this source has begun since."""
-        return _VERIFIED + scope in self._load(_SHARED) and not self.read()
+        return _VERIFIED + scope in load(self._target, _SHARED) and not self.read()
 
-    def _find(self) -> tuple[str, dict[str, Any]]:
+    def _find(self, token: str) -> tuple[str, dict[str, Any]]:
         """The name and value of the parameter that has this source's entries, or will get them."""
-        name = f"{_SHARED}-source {self._source.identity}"
-        if separate := self._load(name):
-            return name, separate
+        separate = f"{_SHARED}-source {self._source.identity}"
+        owner = {_SOURCE + self._source.identity, _TWIN + token}
 
-        shared = self._load(_SHARED)
-        is_taken = any(key.startswith(_SOURCE) and key != _SOURCE + self._source.identity for key in shared)
-        return (name, {}) if is_taken else (_SHARED, shared)
+        possible = []
+        for name in (_SHARED, separate, f"{separate} {token}"):
+            stored = load(self._target, name)
+            if _TWIN + token in stored:
+                return name, stored
+            if _owner(stored) <= owner:
+                possible.append((name, stored))
 
-    def _update(self, name: str, stored: dict[str, Any], entries: dict[str, Any]) -> None:
-        if entries != _entries(stored):
-            marks = {key: value for key, value in stored.items() if key.startswith(_VERIFIED)}
-            source = {_SOURCE + self._source.identity: _now()} if entries else {}
-            self._store(name, stored, marks | source | entries)
+        # What an earlier release has recorded for this cluster ID comes before a free parameter.
+        return max(possible, key=lambda found: len(_owner(found[1])))
 
-    def _load(self, name: str) -> dict[str, Any]:
-        return dict(self._broker.get(_path(name), dict)["value"]) if self._broker.has(_path(name)) else {}
 
-    def _store(self, name: str, old: dict[str, Any], new: dict[str, Any]) -> None:
-        if old and not new:
-            remove(self._broker, _path(name))
-        elif new != old:
-            self._broker.change("PUT", _path(name), {"name": name, "value": new})
+def entries_of(prefix: str, places: Iterable[Place]) -> list[str]:
+    """An entry for each of these queues."""
+    return [prefix + json.dumps(place) for place in places]
+
+
+def places_of(prefix: str, entries: Iterable[str]) -> set[Place]:
+    """The queues of the entries with this prefix."""
+    pairs = (json.loads(entry.removeprefix(prefix)) for entry in entries if entry.startswith(prefix))
+    return {(vhost, name) for vhost, name in pairs}
+
+
+def _owner(stored: dict[str, Any]) -> set[str]:
+    return {key for key in stored if key.startswith((_SOURCE, _TWIN))}
 
 
 def _entries(stored: dict[str, Any]) -> dict[str, Any]:
-    return {key: value for key, value in stored.items() if not key.startswith((_SOURCE, _VERIFIED))}
-
-
-def _path(name: str) -> str:
-    return f"global-parameters/{quoted(name)}"
-
-
-def _now() -> str:
-    return datetime.now(UTC).isoformat(timespec="seconds")
+    return {key: value for key, value in stored.items() if not key.startswith((_SOURCE, _TWIN, _VERIFIED))}

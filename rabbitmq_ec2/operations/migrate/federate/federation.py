@@ -14,6 +14,7 @@ from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Side, Sides, remove
 from rabbitmq_ec2.operations.migrate.clusters.view import Place
 from rabbitmq_ec2.operations.migrate.federate.excluded_exchanges import harmful_copies
+from rabbitmq_ec2.operations.migrate.federate.link_expiry import LinkExpiry
 from rabbitmq_ec2.operations.migrate.federate.link_queues import PLUGIN_TYPE as PLUGIN_TYPE
 from rabbitmq_ec2.operations.migrate.federate.link_queues import LinkQueues
 from rabbitmq_ec2.operations.migrate.file.model import Migration
@@ -56,9 +57,8 @@ _SEE_LOG = (
     "run the same command again."
 )
 _CLOSE_CONNECTIONS = (
-    "If another migration federates from this source, these may be its links: wait until it has ended. If not, and "
-    "only connections are listed, close them in the source's management UI, because RabbitMQ leaves them open when a "
-    "link is removed while it starts. Otherwise, see the target's log. Then run the same command again."
+    "If only connections are listed, close them in the source's management UI, because RabbitMQ leaves them open when "
+    "a link is removed while it starts. Otherwise, see the target's log. Then run the same command again."
 )
 _DELIVER_BACKLOG = (
     "These may be the only copies, so they are kept. If their number does not fall, look for a full queue on the "
@@ -78,6 +78,7 @@ class Federation:
         self._source, self._target = sides.source, sides.target
         self._sides = sides
         self._queues = LinkQueues(sides)
+        self._expiry = LinkExpiry(sides)
 
     def on(self) -> list[Place]:
         """Federate the exchanges that feed the sheet's queues, and return them once all links run.
@@ -96,7 +97,10 @@ class Federation:
         # An interrupted `off` leaves links without bindings.
         unbound = {link[0] for link in federated.intersection(exchanges) if not self._queues.bindings(link)}
         self._connect(exchanges, restart=unbound)
-        self._wait(lambda: self._down(exchanges), "federation links do not run")
+        try:
+            self._wait(lambda: self._down(exchanges), "federation links do not run")
+        finally:
+            self._expiry.record()
 
         self._say(f"{len(exchanges)} exchanges are federated; every link runs")
         if harmful:
@@ -157,11 +161,14 @@ class Federation:
         ]
 
     def _end(self, links: set[Place]) -> None:
+        self._expiry.record()
+
         for _ in range(ENDING_ROUNDS):
             if not links:
                 return
             self._deliver(links)
             self._stop(links)
+            self._expiry.record()
             self._queues.delete(links)
             links = set(self._queues.backlog(links))
 

@@ -4,11 +4,12 @@ import json
 import time
 from collections.abc import Collection
 from datetime import UTC, datetime, timedelta
-from urllib.parse import urlsplit
 
 from rabbitmq_ec2.cluster.errors import Rejected, ServerError
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.migrate.clusters import queue_marks
+from rabbitmq_ec2.operations.migrate.clusters.claim import Claim
 from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import POLICY, DeliveryLimits, fixed_limit
 from rabbitmq_ec2.operations.migrate.clusters.plugins import temporary
 from rabbitmq_ec2.operations.migrate.clusters.queue_state import LINK_QUEUE
@@ -128,17 +129,27 @@ def last_delay_over(migration: Migration, ledger: Ledger) -> datetime | None:
 
 def close_verified(migration: Migration, sides: Sides) -> None:
     """Forget a complete migration. A later `verify` must still know that its delayed messages have been awaited."""
-    Ledger(sides).close(_scope(migration, sides), is_verified=bool(_delayed_exchanges(sides.source)))
+    _close(migration, sides, is_verified=bool(_delayed_exchanges(sides.source)))
 
 
 def close_aborted(migration: Migration, sides: Sides) -> None:
     """Forget a migration that was rolled back, even if it had been verified."""
-    Ledger(sides).close(_scope(migration, sides))
+    _close(migration, sides, is_verified=False)
+
+
+def _close(migration: Migration, sides: Sides, *, is_verified: bool) -> None:
+    claim = Claim(migration, sides)
+    Ledger(sides).close(_scope(migration, sides), is_verified=is_verified)
+
+    queue_marks.remove_all(sides.source)
+    if not claim.rival_claims(sides.target):
+        queue_marks.remove_all(sides.target, migration.vhosts())
+    claim.release()
 
 
 def _scope(migration: Migration, sides: Sides) -> str:
     """It names the source, because the target can have further migrations."""
-    return json.dumps([urlsplit(sides.source.amqp).netloc, *migration.vhosts()])
+    return json.dumps([sides.source.address, *migration.vhosts()])
 
 
 def _delayed_exchanges(side: Side) -> dict[Place, int]:
@@ -194,7 +205,7 @@ def leftovers(
         for (vhost, queue), count in full_queues(sides.source, source, unchecked=unchecked).items()
     ]
     left += unchecked
-    left += Expirations(migration, sides).losses(source)
+    left += Expirations(migration, sides).losses(source, target)
     left += [f"{count} dead letters wait on the target in {vhost}" for vhost, count in dead_letters(target).items()]
     left += _delayed_leftovers(migration, sides)
     left += parameters.left_behind(sides)

@@ -82,14 +82,14 @@ class Moment:
         return not (self.missing or self.trouble or self.unfinished or falls_behind)
 
 
-def patiently(work: Callable[[], object]) -> None:
+def patiently(work: Callable[[], object], despite: tuple[type[Exception], ...] = (Unreachable, OperationError)) -> None:
     """Do what can be repeated until it succeeds. Raises what it raised last after PATIENCE_SECONDS."""
     deadline = time.monotonic() + PATIENCE_SECONDS
     while True:
         try:
             work()
             return
-        except (Unreachable, OperationError):
+        except despite:
             if time.monotonic() > deadline:
                 raise
         time.sleep(POLL_SECONDS)
@@ -121,7 +121,7 @@ def following_meanwhile(migration: Migration, sides: Sides, intent: Intent) -> I
 
     def follow() -> None:
         while not done.wait(POLL_SECONDS):
-            with suppress(Unreachable):  # the next wave shows it
+            with suppress(Unreachable, OperationError):  # the next wave shows it
                 follower.follow(look(sides.source), look(sides.target), intent)
 
     thread = threading.Thread(target=follow, daemon=True)

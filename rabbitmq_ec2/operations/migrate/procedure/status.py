@@ -3,6 +3,7 @@
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+from rabbitmq_ec2.operations.migrate.clusters.claim import Claim
 from rabbitmq_ec2.operations.migrate.clusters.sides import Side, Sides
 from rabbitmq_ec2.operations.migrate.clusters.view import View, look
 from rabbitmq_ec2.operations.migrate.federate.federation import Federation
@@ -76,9 +77,10 @@ def status(
         batteries=[where(wave) for wave in plan],
         links=[f"down: {link}" for link in federation.troubles()] or (["all run"] if federation.left() else []),
         warnings=[
+            *Claim(migration, sides).rivals(),
             *federation.warnings(),
             *expired_queues(migration, source, target),
-            *Expirations(migration, sides).losses(source),
+            *Expirations(migration, sides).losses(source, target),
             *Renewal(sides).warnings(migration, source),
             *stalled_consumers(migration.queues(), sides.target, target),
             *EarlyPublishers(migration, sides).warnings(source, target),

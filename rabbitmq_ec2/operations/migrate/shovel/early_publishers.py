@@ -29,9 +29,12 @@ class EarlyPublishers:
         if not (filled or expiring):
             return set()
 
+        return (filled - self.copied()) | ((filled | expiring) & self.fed_on(target))
+
+    def copied(self) -> set[Place]:
+        """The queues that get federated copies."""
         policies = self._sides.target.ours("policies")
-        copied = self._fed_by({(item["vhost"], item["name"].removeprefix(PREFIX)) for item in policies})
-        return (filled - copied) | ((filled | expiring) & self._fed_on(target))
+        return self._fed_by({(item["vhost"], item["name"].removeprefix(PREFIX)) for item in policies})
 
     def warnings(self, source: View, target: View) -> list[str]:
         """Name the queues that the target lacks, usually because they expired before their wave."""
@@ -42,10 +45,11 @@ class EarlyPublishers:
             f"queue {name} in {vhost} does not exist on the target, and misses what is published there. "
             "Move its consumers now. Or, while `migrate run` is running, repeat `migrate topology --yes`, "
             "or declare and bind it there if it is not durable."
-            for vhost, name in sorted(lacking and lacking & self._fed_on(target))
+            for vhost, name in sorted(lacking and lacking & self.fed_on(target))
         ]
 
-    def _fed_on(self, target: View) -> set[Place]:
+    def fed_on(self, target: View) -> set[Place]:
+        """The queues that have a publisher on the target."""
         connected = connections_by_service(self._migration.services, target)
         moved = [one for name, one in self._migration.services.items() if connected[name]]
         return self._fed_by({(one.vhost, exchange) for one in moved for exchange in one.publishes})

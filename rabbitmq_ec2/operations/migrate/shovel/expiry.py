@@ -1,22 +1,38 @@
-"""Names and records the source's queues that have expired while they were still needed.
+"""Names and records the queues that have expired while they were still needed.
 
-An expired queue leaves no trace on the source, so the ledger keeps it until the operator accepts the loss.
+An expired queue leaves no trace, so the ledger keeps it until the operator accepts the loss. This file watches the
+source's queues, target_expiry.py the target's, and federate/link_expiry.py those of federation links.
 """
 
-import json
-from collections.abc import Collection, Iterable
+import shlex
+from collections.abc import Collection
 
-from rabbitmq_ec2.cluster.health import named
+from rabbitmq_ec2.operations.migrate.clusters import queue_marks
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
-from rabbitmq_ec2.operations.migrate.clusters.stored_state import ARRIVED, WAVE, Ledger
+from rabbitmq_ec2.operations.migrate.clusters.stored_state import ARRIVED, WAVE, Ledger, entries_of, places_of
 from rabbitmq_ec2.operations.migrate.clusters.view import Place, View
+from rabbitmq_ec2.operations.migrate.federate import link_expiry
 from rabbitmq_ec2.operations.migrate.file.model import Migration
+from rabbitmq_ec2.operations.migrate.shovel import target_expiry
 
 _NEEDED = "expiring "
 """The prefix of the ledger entry for an expiring queue that had messages, consumers or publishers when last seen."""
+_MARKED = "marked "
 _EXPIRED = "expired "
 
-_ACCEPT = "Tell its owners, and then pass its name to `migrate verify --accept-expired`"
+_LOSSES = {
+    _EXPIRED: "expired on the source during the migration. Any backlog, and whatever was published to it there "
+    "afterward, is lost",
+    target_expiry.EXPIRED: "expired on the target after it had received messages. Those that no consumer took are lost",
+    link_expiry.EXPIRED: "expired on the source while its federation link was down. Queues that are bound only on the "
+    "target have missed messages",
+}
+"""What each kind of loss means, by the prefix of its ledger entry."""
+
+
+def is_loss(entry: str) -> bool:
+    """Whether this ledger entry records an expired queue."""
+    return entry.startswith(tuple(_LOSSES))
 
 
 def expired_queues(migration: Migration, source: View, target: View) -> list[str]:
@@ -28,64 +44,80 @@ def expired_queues(migration: Migration, source: View, target: View) -> list[str
     ]
 
 
-def unchecked_on_target(places: Collection[Place], *views: View) -> list[str]:
-    """A note for a rollback, to which a queue that has expired on the target looks like one that was emptied."""
-    queues = [view.queues[place] for view in views for place in places if place in view.queues]
-    names = sorted({f"{queue.name} in {queue.vhost}" for queue in queues if queue.expires and queue.is_movable})
-    if not names:
-        return []
-    return [
-        f"this command cannot see whether these queues expired on the target with a backlog: {named(names)}. "
-        "Ask their owners whether messages are missing"
-    ]
-
-
 class Expirations:
     """Each method can be repeated, and raises Unreachable."""
 
     def __init__(self, migration: Migration, sides: Sides) -> None:
         self._migration = migration
+        self._source = sides.source
         self._ledger = Ledger(sides)
+        self._on_target = target_expiry.TargetExpiry(migration, sides)
+        self._of_links = link_expiry.LinkExpiry(sides)
 
     def record_earlier(self, source: View, target: View) -> None:
         """Record the queues that expired before the first `run`. Their publishers may have moved only afterward."""
         entries = self._ledger.read()
         if not any(entry == ARRIVED or entry.startswith(WAVE.format("")) for entry in entries):
-            self._ledger.note(*_entries(_EXPIRED, _gone(self._migration, source, target)))
+            self._ledger.note(*entries_of(_EXPIRED, _gone(self._migration, source, target)))
 
     def record(self, source: View, target: View) -> None:
-        """Record which queues are needed now, and which have expired since they were."""
+        """Record which of the services' queues are needed now, and which have expired since they were."""
+        self._on_target.record(source, target)
+        self._of_links.record(source)
+
         listed = self._migration.queues()
         present = {place: source.queues[place] for place in listed if place in source.queues}
         expiring = {place for place, queue in present.items() if queue.expires and queue.is_movable}
-        if not expiring and len(present) == len(listed):
-            return
+        vanished = self._vanished(source)
+        self._ledger.note(*entries_of(_EXPIRED, vanished | _missing_messages(self._migration, source, target)))
 
         publishing = _publishing_vhosts(self._migration, source, target)
         needed = {one for one in expiring if source.messages[one] or one in source.consumers or one[0] in publishing}
-        expired = self._expired(source) | _missing_messages(self._migration, source, target)
-        self._ledger.note(*_entries(_NEEDED, needed), *_entries(_EXPIRED, expired))
-        self._ledger.strike(*_entries(_NEEDED, expiring - needed))
+        marked = queue_marks.mark(self._source, needed)
+        old = [*entries_of(_NEEDED, expiring | vanished), *entries_of(_MARKED, expiring | vanished)]
+        self._ledger.replace(old, [*entries_of(_NEEDED, needed), *entries_of(_MARKED, marked)])
 
-    def losses(self, source: View, remedy: str = _ACCEPT, among: Collection[Place] | None = None) -> list[str]:
-        """Describe each expired queue that the operator has not accepted. Read-only."""
-        return [
-            f"queue {name} ({vhost}) expired on the source during the migration. Any backlog, and whatever was "
-            f"published to it there afterward, is lost. {remedy}"
-            for vhost, name in sorted(self._expired(source))
-            if among is None or (vhost, name) in among
-        ]
+    def losses(self, source: View, target: View, among: Collection[Place] | None = None) -> list[str]:
+        """Describe each expired queue that the operator has not accepted. Read-only.
 
-    def accept(self, names: Collection[str], source: View) -> set[str]:
+        With `among`, only these queues count, and those of the links in their virtual hosts.
+        """
+        found = []
+        for kind, (vhost, name) in sorted(self._expired(source, target)):
+            serves_them = kind == link_expiry.EXPIRED and any(place[0] == vhost for place in among or ())
+            if among is None or (vhost, name) in among or serves_them:
+                remedy = f"Tell the owners, and then pass --accept-expired {shlex.quote(name)} to verify, back or abort"
+                found.append(f"queue {name} ({vhost}) {_LOSSES[kind]}. {remedy}")
+        return found
+
+    def accept(self, names: Collection[str], source: View, target: View) -> set[str]:
         """Forget the expired queues with these names. Returns the names that none of them has."""
-        accepted = {place for place in self._expired(source) if place[1] in names}
-        self._ledger.strike(*_entries(_NEEDED, accepted), *_entries(_EXPIRED, accepted))
-        return set(names) - {name for _, name in accepted}
+        accepted = [(kind, place) for kind, place in self._expired(source, target) if place[1] in names]
+        if accepted:
+            self.record(source, target)  # or the next look would find them again
+            self._ledger.strike(*(entry for kind, place in accepted for entry in entries_of(kind, [place])))
+        return set(names) - {name for _, (_, name) in accepted}
 
-    def _expired(self, source: View) -> set[Place]:
+    def _expired(self, source: View, target: View) -> set[tuple[str, Place]]:
+        """Each with the prefix of its entry."""
         entries = self._ledger.read()
-        vanished = _places(_NEEDED, entries).intersection(self._migration.queues()) - source.queues.keys()
-        return {place for place in vanished | _places(_EXPIRED, entries) if place[0] in self._migration.vhosts()}
+        unrecorded = {
+            _EXPIRED: self._vanished(source),
+            target_expiry.EXPIRED: self._on_target.vanished(source, target),
+            link_expiry.EXPIRED: self._of_links.vanished(source),
+        }
+        return {
+            (kind, place)
+            for kind, places in unrecorded.items()
+            for place in places | places_of(kind, entries)
+            if place[0] in self._migration.vhosts()
+        }
+
+    def _vanished(self, source: View) -> set[Place]:
+        entries = self._ledger.read()
+        needed = places_of(_NEEDED, entries).intersection(self._migration.queues())
+        marked = needed & places_of(_MARKED, entries)
+        return (needed - source.queues.keys()) | (marked - queue_marks.marked(self._source, marked))
 
 
 def _gone(migration: Migration, source: View, target: View) -> set[Place]:
@@ -103,12 +135,3 @@ def _publishing_vhosts(migration: Migration, source: View, target: View) -> set[
     inbound = source.inbound_relays(migration.vhosts(), target.amqp)
     relayed = {end.vhost for relay in inbound for end in relay.destinations}
     return relayed | {one.vhost for name, one in migration.services.items() if one.publishes and source.of(name, one)}
-
-
-def _entries(prefix: str, places: Iterable[Place]) -> list[str]:
-    return [prefix + json.dumps(place) for place in places]
-
-
-def _places(prefix: str, entries: Iterable[str]) -> set[Place]:
-    pairs = (json.loads(entry.removeprefix(prefix)) for entry in entries if entry.startswith(prefix))
-    return {(vhost, name) for vhost, name in pairs}

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 
 from rabbitmq_ec2.cluster.errors import Rejected
 from rabbitmq_ec2.operations.errors import OperationError
+from rabbitmq_ec2.operations.migrate.clusters.claim import Claim
 from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import DeliveryLimits, fixed_limit
 from rabbitmq_ec2.operations.migrate.clusters.sides import Sides
 from rabbitmq_ec2.operations.migrate.clusters.view import Place, View
@@ -43,12 +44,19 @@ class Follower:
         self._sides = sides
         self._shovels = Shovels(sides)
         self._early = EarlyPublishers(migration, sides)
+        self._claim = Claim(migration, sides)
+        self._expirations = Expirations(migration, sides)
         self._stranded_since: dict[Place, float] = {}
         self._wanted_since: dict[Shovel, float] = {}
         self._once_locked: set[Place] = set()
 
     def follow(self, source: View, target: View, intent: Intent) -> Outcome:
-        """Make one pass over all queues. A queue that cannot have its shovel delays no other. Raises Unreachable."""
+        """Make one pass over all queues. A queue that cannot have its shovel delays no other.
+
+        Raises Unreachable, or OperationError if another migration has taken over.
+        """
+        self._claim.confirm()
+
         existing = self._shovels.options()
         limits = self._limits()
         obstacles = Obstacles(self._migration, self._sides, source, target)
@@ -81,7 +89,7 @@ class Follower:
         for way, limit in limits.items():
             limit.restore(but={shovel.place for shovel in (*existing, *allowed) if shovel.direction == way})
 
-        Expirations(self._migration, self._sides).record(source, target)
+        self._expirations.record(source, target)
 
         stuck = self._stuck(allowed, obstacles)
         holding = {shovel: obstacle for shovel, obstacle in refused.items() if obstacles.has_backlog(shovel)}

@@ -18,7 +18,7 @@ class StoringApi(FakeApi):
     def __init__(self, version: str) -> None:
         nodes = [{"running": True, "enabled_plugins": [PLUGIN]}]
         super().__init__(queues=[queue("q")], nodes=nodes, overview={"rabbitmq_version": version}, bindings=[])
-        self.lists |= {"operator-policies": [], "cluster-name": {"name": version}}
+        self.lists |= {"operator-policies": [], "cluster-name": {"name": version}, "vhosts": [{"name": "/"}]}
         self.refuses = ""
         """Changes whose path contains this."""
 

@@ -6,6 +6,7 @@ from typer.testing import CliRunner
 from rabbitmq_ec2.cli import app
 from rabbitmq_ec2.operations.migrate.cli import commands
 from rabbitmq_ec2.settings.findings import Finding
+from tests.unit.operations.migrate.fake_pair import FakePair
 
 
 @pytest.mark.parametrize(
@@ -18,7 +19,8 @@ from rabbitmq_ec2.settings.findings import Finding
     ],
 )
 def test_the_worst_finding_comes_first_and_decides(monkeypatch, severities, verdict, code):
-    monkeypatch.setattr(commands, "open_sheet", lambda _: (None, None))
+    pair = FakePair()
+    monkeypatch.setattr(commands, "open_sheet", lambda _: (pair.migration, pair.sides))
     monkeypatch.setattr(commands, "read_case", lambda *_: None)
     monkeypatch.setattr(commands, "CHECKS", ())
     monkeypatch.setattr(commands, "reachable", lambda _: [Finding(one, "who", "what", "remedy") for one in severities])

@@ -111,18 +111,3 @@ def test_a_rollback_is_not_called_safe_if_its_queue_has_expired(pair, monkeypatc
     else:
         wave_commands.back(1)
         assert "safe:" in capsys.readouterr().out
-
-
-@pytest.mark.parametrize("can_expire", [False, True])
-@pytest.mark.parametrize("command", [lambda: wave_commands.back(1), wave_commands.abort], ids=["back", "abort"])
-def test_a_rollback_says_that_it_cannot_see_an_expiry_on_the_target(pair, monkeypatch, capsys, command, can_expire):
-    monkeypatch.setattr(wave_commands.Move, "watch", Mock())
-    pair.source.holds(EXPIRING if can_expire else queue("q"))
-    pair.target.holds()
-    disconnect_all(pair.target)
-    connect(pair.source, "q")
-    connect(pair.source, user="shop")
-
-    command()
-
-    assert ("expired on the target with a backlog: q in /" in capsys.readouterr().out) == can_expire

@@ -96,7 +96,7 @@ def test_off_says_how_to_end_a_connection_that_outlives_its_link(monkeypatch: py
     monkeypatch.setattr(federation, "LIMIT_SECONDS", 0)
     pair = Pair()
     pair.source.lists["connections"] = [{"name": "a -> b", "user": "migration federation /"}]
-    with pytest.raises(OperationError, match=r"(?s)connection a -> b.*another migration.*If not.*close them"):
+    with pytest.raises(OperationError, match=r"(?s)connection a -> b.*close them"):
         pair.federation.off()
 
 

@@ -13,6 +13,7 @@ from tests.unit.operations.migrate.fake_pair import FakePair, StoringApi
 from tests.unit.operations.migrate.fake_side import connect, disconnect_all, queue
 
 LEDGER = "global-parameters/migration"
+CLUSTER_ID = "global-parameters/internal_cluster_id"
 LONG_AGO = "2020-01-01T00:00:00+00:00"
 NOT_AWAITED = "no shovel has been waiting"
 
@@ -29,7 +30,7 @@ class Sources:
         self.addresses = {name: f"amqp://{name}:5672" for name in self.apis}
         for name, api in self.apis.items():
             api.lists["exchanges"] = [{"vhost": "/", "name": "later", "type": "x-delayed-message"}]
-            api.lists["global-parameters/internal_cluster_id"] = {"value": f"rabbitmq-cluster-id-{name}"}
+            api.lists[CLUSTER_ID] = {"value": f"rabbitmq-cluster-id-{name}"}
 
     def migrate(self, source, command, code=0):
         side = replace(self.apis[source].side("source"), amqp=self.addresses[source])
@@ -53,9 +54,12 @@ class Sources:
         return [path for path in self.target.lists if path.startswith(LEDGER)]
 
 
-@pytest.fixture
-def sources(monkeypatch):
+@pytest.fixture(params=["unrelated", "from one export"])
+def sources(monkeypatch, request):
     sources = Sources()
+    if request.param == "from one export":
+        sources.apis["second"].lists[CLUSTER_ID] = sources.apis["first"].lists[CLUSTER_ID]
+
     monkeypatch.setattr(time, "sleep", lambda _: None)
     for module in (switch_commands, wave_commands):
         monkeypatch.setattr(module, "open_sheet", lambda _: (sources.pair.migration, sources.pair.sides))
@@ -99,6 +103,8 @@ def test_the_wait_for_delayed_messages_is_not_inherited(sources):
 
     sources.migrate("second", "run")
     sources.migrate("second", "shovel on --once", 1)
+    sources.migrate("first", "verify", 1)  # reports the second one's shovel
+    sources.migrate("second", "shovel off --now")
     sources.migrate("first", "shovel on --once")
 
 
@@ -106,6 +112,26 @@ def test_a_source_keeps_its_records_under_a_new_address(sources):
     sources.lose_a_queue("first")
     sources.addresses["first"] = "amqps://renamed:5671"
     assert "expired on the source" in sources.migrate("first", "verify", 1)
+
+
+def test_an_export_during_a_migration_does_not_copy_its_records(sources):
+    first, second = sources.apis.values()
+    first.lists["nodes"] = [{"name": "rabbit@first"}]
+    sources.lose_a_queue("first")
+    second.lists |= {path: value for path, value in first.lists.items() if path.startswith("global-parameters/")}
+
+    assert "expired" not in sources.migrate("second", "status")
+    assert "expired on the source" in sources.migrate("first", "verify", 1)
+
+
+def test_the_records_of_0_12_are_read_and_stay_where_it_looks_for_them(sources):
+    owner = f"source {sources.apis['second'].lists[CLUSTER_ID]['value']}"
+    separate = f"{LEDGER}-{owner.replace(' ', '%20')}"
+    sources.target.lists[separate] = {"value": {owner: LONG_AGO, 'expired ["/", "q"]': LONG_AGO}}
+
+    sources.migrate("second", "shovel on --once")
+    assert sources.target.lists[separate]["value"].keys() > {owner, "shovels"}
+    assert "expired on the source" in sources.migrate("second", "verify", 1)
 
 
 def test_the_records_of_0_11_are_read_and_stay_where_it_looks_for_them(sources):
