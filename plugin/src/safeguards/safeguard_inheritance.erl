@@ -49,15 +49,25 @@ is_of_cluster(#resource{name = Name}) -> lists:member(Name, ?CLUSTERS_QUEUES).
 
 %% Whether a queue with an exchange in its arguments dead-letters at least once.
 %%
-%% A leader that does not inherit forwards that queue's letters at most once, and the switch deletes those that are on
-%% their way. So the queue begins only when all nodes inherit. In a rollback it stops at a moment when it holds none.
+%% A leader that does not inherit forwards that queue's letters at most once, and the switch deletes those that have
+%% not been sent yet. So the queue begins only when all nodes inherit. In a rollback it stops when it has sent them all.
 may_hold(all, _) -> true;
 may_hold(Nodes, Q) ->
-    case quorum_compat_queue:ask(quorum_compat_queue:leader(Q), overview, [], ?TIMEOUT) of
+    Leader = quorum_compat_queue:leader(Q),
+    case quorum_compat_queue:ask(Leader, overview, [], ?TIMEOUT) of
         {ok, _, #{config := #{dead_letter_handler := Handler}}} when Handler =/= at_least_once -> false;
-        {ok, _, #{num_discarded := 0, num_discard_checked_out := 0}} -> Nodes =:= unknown;
+        {ok, _, Overview} when Nodes =:= not_all -> not has_sent_all(Leader, Overview);
         _ -> true
     end.
+
+%% A busy queue always holds some letters that only await their confirms.
+has_sent_all(_, #{num_discarded := 0, num_discard_checked_out := 0}) -> true;
+has_sent_all({Ra, Node}, #{num_discarded := 0}) ->
+    try erpc:call(Node, held_dead_letters_api, forwarding, [Ra], ?TIMEOUT) of
+        {_, SentAt} -> is_integer(SentAt)
+    catch _:_ -> false
+    end;
+has_sent_all(_, _) -> false.
 
 %% Whether this node's queues inherit.
 -spec is_active() -> boolean().
