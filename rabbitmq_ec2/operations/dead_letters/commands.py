@@ -10,6 +10,7 @@ import typer
 from messaging.dead_letter import described, origin
 from messaging.sweep import Act, Outcome
 from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.cluster.inheritance import is_inherited
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, UNROUTABLE, hides_dead_lettering
 from rabbitmq_ec2.operations.cli import Env, Json, Yes, progress_to, reported, show
 from rabbitmq_ec2.operations.clients.broker import amqp_parameters, broker_of
@@ -53,7 +54,7 @@ def list_(env: Env = "local", as_json: Json = False) -> None:
         broker = broker_of(deployment)
         vhosts = [item["name"] for item in broker.get("vhosts?columns=name&disable_stats=true", list)]
         queues = broker.get("queues?columns=name,vhost&disable_stats=true", list)
-        policies = broker.get("policies", list)
+        policies = [] if is_inherited(broker) else broker.get("policies", list)
     except Unreachable as error:
         raise OperationError(str(error), "See `status`.", ExitCode.NOT_DEPLOYED) from error
     existing = {(item["vhost"], item["name"]) for item in queues}

@@ -1,11 +1,14 @@
 """A policy from the management UI that names no dead-letter exchange leaves a queue the cluster's dead-lettering."""
 
+import json
 import time
 from contextlib import nullcontext
 from uuid import uuid4
 
 import pytest
+from typer.testing import CliRunner
 
+from rabbitmq_ec2.cli import app
 from rabbitmq_ec2.cluster import held_dead_letters as held_module
 from rabbitmq_ec2.cluster import limits
 from rabbitmq_ec2.cluster.configuration import Queues
@@ -16,6 +19,7 @@ from rabbitmq_ec2.cluster.inheritance import is_inherited
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, FILTER, QUORUM_QUEUES
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
 from rabbitmq_ec2.node.reconcile.run import Run
+from rabbitmq_ec2.operations.dead_letters import commands
 from rabbitmq_ec2.operations.status import queue_warnings
 from tests.lab.apart.brokers import broker_image, plain_brokers
 from tests.lab.apart.test_queue_semantics import depth, drain, eventually, management, send
@@ -120,6 +124,20 @@ def test_a_policy_replaces_only_the_keys_that_it_sets(team, definition, priority
 
     assert team.received(DEAD_LETTER) == TEN
     assert team.handler("jobs") == handler
+
+
+def test_the_list_of_dead_letters_names_the_policy_only_where_nothing_is_inherited(team, monkeypatch):
+    def hiding():
+        return json.loads(CliRunner().invoke(app, ["dead-letters", "list", "--json"]).stdout)["hiding"]
+
+    api = management(team.broker)
+    monkeypatch.setattr(commands, "broker_of", lambda _: api)
+    monkeypatch.setattr(commands, "_waiting", lambda *_: {"queue": "", "waiting": 0})
+    team.put("ui", policy(UNRELATED))
+    assert hiding() == []
+
+    monkeypatch.setattr(api, "plugin_status", list)  # as on RabbitMQ 4.2
+    assert hiding() == [{"vhost": team.vhost, "policy": "ui"}]
 
 
 def test_expired_messages_are_still_discarded(team):
