@@ -45,6 +45,9 @@ CLASSIC_QUEUES, STREAMS = "classic-queues", "streams"
 OF_PLUGIN = ("drop-head:", "stream-limit:", "stream-segment:")
 """Name prefixes of the policies that the plugin maintains for single queues."""
 
+RESTORED_COPY = "Restored copy of "
+"""How the description of a virtual host begins that `restore --into` has created. It keeps its original's limits."""
+
 BUDGET_TAG = "max-bytes="
 """With a number, the tag of a virtual host that has a budget (plugin/src/budgets/vhost_budget.erl)."""
 

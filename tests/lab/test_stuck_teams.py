@@ -26,8 +26,9 @@ ok = file:delete(File), ok = file:make_dir(File), rabbit_vhost_sup_sup:init_vhos
 
 
 def declare_loop(channel, name, **limit):
-    queue(channel, name, **to(f"{name}.wait"), **limit)
-    queue(channel, f"{name}.wait", **to(name), message_ttl=3000, **limit)
+    holds = {"dead_letter_strategy": "at-least-once", **limit}
+    queue(channel, name, **to(f"{name}.wait"), **holds)
+    queue(channel, f"{name}.wait", **to(name), message_ttl=3000, **holds)
 
 
 def jam(channel, name):

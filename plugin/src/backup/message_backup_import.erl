@@ -210,7 +210,7 @@ rejects(Q) ->
 %% argument win at any time (quorum_compat_overflow).
 overflows(Q) ->
     Arguments = [Value || {<<"x-overflow">>, _, Value} <- amqqueue:get_arguments(Q)],
-    [rabbit_policy:get(<<"overflow">>, Q) | Arguments] -- [undefined].
+    [rabbit_policy:get(<<"overflow">>, quorum_compat_overflow:as_asked(<<"overflow">>, Q)) | Arguments] -- [undefined].
 
 %% A queue's free capacity: {Messages, Bytes, IsEmpty}.
 room(Q) ->

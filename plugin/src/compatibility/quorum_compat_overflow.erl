@@ -3,7 +3,7 @@
 %% queue gets an exemption: a copy of the cluster's policy with its own value.
 -module(quorum_compat_overflow).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([prepare/2, prepare/1, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
+-export([prepare/2, prepare/1, as_asked/2, asks_for_drop_head/1, cap/1, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
 
 -record(kind, {type, prefix, default, apply_to}).
 -define(DROP_HEAD, #kind{type = rabbit_quorum_queue, prefix = <<"drop-head:">>, default = <<"quorum-queues">>,
@@ -26,24 +26,75 @@ prepare(#resource{virtual_host = VHost} = QName, Args) ->
                                         "administrator for an operator policy that covers them", [?MAX])
     end.
 
-%% As prepare/2, for the declaration that all protocols, imports and restores share. It refuses no queue for lack of an
-%% exemption: a quorum queue then rejects publishes when it is full, and a stream keeps more than it asked for.
--spec prepare(amqqueue:amqqueue()) -> term().
+%% As prepare/2, for a new queue in the declaration that all protocols share. It refuses no stream for lack of an
+%% exemption, because that only keeps more than it asked for.
+-spec prepare(amqqueue:amqqueue()) -> ok | {protocol_error, precondition_failed, string(), list()}.
 prepare(Q) ->
-    case rabbit_amqqueue:exists(amqqueue:get_name(Q)) of
-        true -> unchanged;
-        false -> prepare_new(amqqueue:get_type(Q), Q)
+    try prepare_new(amqqueue:get_type(Q), Q) of
+        _ -> ok
+    catch exit:#amqp_error{name = precondition_failed, explanation = Text} -> {protocol_error, precondition_failed, "~ts", [Text]}
     end.
 
-prepare_new(rabbit_quorum_queue, Q) ->
-    try prepare(amqqueue:get_name(Q), amqqueue:get_arguments(Q))
-    catch exit:#amqp_error{name = precondition_failed} -> unchanged
-    end;
+prepare_new(rabbit_quorum_queue, Q) -> prepare(amqqueue:get_name(Q), amqqueue:get_arguments(Q));
 prepare_new(rabbit_stream_queue, Q) ->
     VHost = amqqueue:get_vhost(Q),
-    rabbit_vhost_limit:is_over_queue_limit(VHost) =:= false
-        andalso update(?STREAM, rabbit_policy:set(Q), rabbit_policy:list_op(VHost));
+    rabbit_vhost_limit:is_over_queue_limit(VHost) =:= false andalso update(?STREAM, Q, rabbit_policy:list_op(VHost));
 prepare_new(_, _) -> unchanged.
+
+%% The queue with the operator policy under which RabbitMQ is to look up `overflow` or a length limit. Nothing is stored.
+-spec as_asked(binary(), amqqueue:amqqueue()) -> amqqueue:amqqueue().
+as_asked(<<"overflow">>, Q) -> with_own_overflow(without_stale_exemption(Q));
+as_asked(_, Q) -> without_stale_exemption(Q).
+
+%% An import can bring back the exemption of an earlier queue, and RabbitMQ applies it before any sweep could remove it.
+%% A drop-head queue's is not derived again, because its leader asks every five seconds.
+without_stale_exemption(Q) ->
+    maybe
+        [_ | _] = Policy ?= amqqueue:get_operator_policy(Q),
+        [Kind] ?= kind(Q),
+        [_] ?= exempted(Kind, Policy),
+        false ?= Kind =:= ?DROP_HEAD andalso own(Kind, Q) =/= [],
+        Others = other_policies(Kind, Q),
+        case wanted(Kind, Q, Others) of
+            [Definition] -> with_definition(Q, Definition);
+            [] -> amqqueue:set_operator_policy(Q, match(Q, Others))
+        end
+    else
+        _ -> Q
+    end.
+
+%% An administrator's operator policy for the queue takes precedence.
+with_own_overflow(Q) ->
+    maybe
+        [Overflow] ?= quorum_compat_maxlen:overflow(Q),
+        [_ | _] = Policy ?= amqqueue:get_operator_policy(Q),
+        true ?= field(name, Policy) =:= <<"classic-queues">> orelse is_default(field(name, Policy), ?DROP_HEAD#kind.default),
+        with_definition(Q, lists:keystore(<<"overflow">>, 1, field(definition, Policy), {<<"overflow">>, Overflow}))
+    else
+        _ -> Q
+    end.
+
+with_definition(Q, Definition) ->
+    amqqueue:set_operator_policy(Q, lists:keystore(definition, 1, amqqueue:get_operator_policy(Q), {definition, Definition})).
+
+match(Q, Policies) -> hd(rabbit_policy:match_all(Q, Policies) ++ [undefined]).
+
+other_policies(Kind, Q) ->
+    try [P || P <- rabbit_policy:list_op(amqqueue:get_vhost(Q)), exempted(Kind, P) =:= []]
+    catch throw:{error, {no_such_vhost, _}} -> []
+    end.
+
+%% Whether a quorum queue drops its oldest messages under the cluster's operator policy.
+-spec asks_for_drop_head(amqqueue:amqqueue()) -> boolean().
+asks_for_drop_head(Q) -> drops_head(amqqueue:get_arguments(Q)) orelse quorum_compat_maxlen:overflow(Q) =/= [].
+
+%% The operator policy that limits a stream, by name, and its limit in bytes. An exemption does not count.
+-spec cap(amqqueue:amqqueue()) -> {binary(), term()} | none.
+cap(Q) ->
+    case match(Q, other_policies(?STREAM, Q)) of
+        undefined -> none;
+        Policy -> {field(name, Policy), field(<<"max-length-bytes">>, field(definition, Policy))}
+    end.
 
 planned(#kind{type = Type}, #resource{virtual_host = VHost} = QName, Args) ->
     rabbit_policy:set(amqqueue:new(QName, none, true, false, none, Args, VHost, #{}, Type)).

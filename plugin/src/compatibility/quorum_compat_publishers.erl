@@ -4,6 +4,7 @@
 -export([release/1]).
 
 -define(LIMITS, [<<"max-length">>, <<"max-length-bytes">>, <<"x-max-length">>, <<"x-max-length-bytes">>]).
+-define(DEAD_LETTERING, [<<"overflow">>, <<"dead-letter-exchange">>, <<"dead-letter-strategy">>]).
 
 %% By queue, RabbitMQ's count of its policy changes when it last needed nothing.
 -type versions() :: #{term() => non_neg_integer()}.
@@ -20,11 +21,14 @@ release(Before) ->
 
     maps:merge(maps:without(Failed, Now), maps:with(Failed, Before)).
 
-%% The replicas' IDs in the type state tell a queue from a deleted one of the same name.
-key(Q) -> {amqqueue:get_name(Q), erlang:phash2(amqqueue:get_type_state(Q))}.
+%% The replicas' IDs in the type state tell a queue from a deleted one of the same name. A queue that dead-letters its
+%% overflow also switches when it loses a leader of release 0.12, which nacks.
+key(Q) ->
+    Leaders = [amqqueue:get_pid(Q) || _ <- quorum_compat_maxlen:overflow(Q)],
+    {amqqueue:get_name(Q), erlang:phash2(amqqueue:get_type_state(Q)), Leaders}.
 
 may_have_switched(Q, unknown) ->
-    amqqueue:get_policy_version(Q) > 0 andalso drops_head(Q);
+    (amqqueue:get_policy_version(Q) > 0 orelse quorum_compat_maxlen:overflow(Q) =/= []) andalso drops_head(Q);
 may_have_switched(Q, Version) ->
     case amqqueue:get_policy_version(Q) - Version of
         0 -> false;
@@ -32,9 +36,10 @@ may_have_switched(Q, Version) ->
         _ -> true % It may have drained under drop-head in between.
     end.
 
-drops_head(Q) ->
-    PolicyWins = fun(Policy, _Argument) -> Policy end,
-    rabbit_queue_type_util:args_policy_lookup(<<"overflow">>, PolicyWins, Q) =/= <<"reject-publish">>.
+drops_head(Q) -> of_policies(<<"overflow">>, Q) =/= <<"reject-publish">>.
+
+%% The argument counts only if no policy has the key.
+of_policies(Key, Q) -> rabbit_queue_type_util:args_policy_lookup(Key, fun(Policy, _Argument) -> Policy end, Q).
 
 try_release(Q) ->
     case quorum_compat_queue:query(Q, overview) of
@@ -60,13 +65,15 @@ configure(Q, Change) ->
         none -> ok
     end.
 
+%% The guard of args_policy_lookup/3 supplies values that no policy has. Losing one would delete held dead letters.
 without_limits(Q) ->
     Definition = case rabbit_policy:effective_definition(Q) of
                      undefined -> [];
                      ListOrMap -> rabbit_data_coercion:to_proplist(ListOrMap)
                  end,
+    InEffect = [{Key, Value} || Key <- ?DEAD_LETTERING, Value <- [of_policies(Key, Q)], Value =/= undefined],
 
-    WithPolicy = amqqueue:set_policy(Q, [{definition, unlimited(Definition)}]),
+    WithPolicy = amqqueue:set_policy(Q, [{definition, unlimited(lists:ukeysort(1, InEffect ++ Definition))}]),
     amqqueue:set_arguments(amqqueue:set_operator_policy(WithPolicy, undefined), unlimited(amqqueue:get_arguments(Q))).
 
 unlimited(Settings) -> [Setting || Setting <- Settings, not lists:member(element(1, Setting), ?LIMITS)].

@@ -5,7 +5,7 @@
 %% once the stream exists. So a guard fits it when the stream is created (safeguard_values).
 -module(quorum_compat_stream).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([own_limit/1, fitted/2, adopt/2, fit_segments/1, remove_temporary/1, segment/2]).
+-export([check/1, bytes/1, own_limit/1, fitted/2, adopt/2, fit_segments/1, remove_temporary/1, segment/2]).
 -calls([{osiris_log, directory, 1}]).
 
 -define(LIMIT, <<"max-length-bytes">>).
@@ -19,6 +19,30 @@
 own_limit(Q) ->
     [Bytes || rabbit_policy:get(?LIMIT, amqqueue:set_operator_policy(Q, undefined)) =:= undefined,
               {<<"x-max-length-bytes">>, _, Bytes} <- amqqueue:get_arguments(Q), is_integer(Bytes), Bytes >= 0].
+
+%% Refuses a new stream that would delete what it asked to keep. AMQP cuts a reply at 255 bytes, so the name comes last.
+-spec check(amqqueue:amqqueue()) -> ok | {protocol_error, precondition_failed, string(), list()}.
+check(Q) ->
+    maybe
+        rabbit_stream_queue ?= amqqueue:get_type(Q),
+        {Source, Asked} ?= asked(Q),
+        {Policy, Cap} ?= quorum_compat_overflow:cap(Q),
+        true ?= is_integer(Cap) andalso Asked > Cap,
+        {protocol_error, precondition_failed, "~ts asks for ~b bytes, but a stream may keep ~b; ask for less, or raise ~ts: ~ts",
+         [Source, Asked, Cap, setting(Policy), rabbit_misc:rs(amqqueue:get_name(Q))]}
+    else
+        _ -> ok
+    end.
+
+asked(Q) ->
+    case {own_limit(Q), rabbit_policy:get(?LIMIT, amqqueue:set_operator_policy(Q, undefined))} of
+        {[Bytes], _} -> {<<"x-max-length-bytes">>, Bytes};
+        {[], Bytes} when is_integer(Bytes) -> {<<"max-length-bytes in policy ", (rabbit_policy:name(Q))/binary>>, Bytes};
+        _ -> none
+    end.
+
+setting(<<"streams">>) -> <<"queues.max_stream_bytes and queues.max_length_bytes">>;
+setting(Policy) -> <<"max-length-bytes in operator policy ", Policy/binary>>.
 
 %% The size to use for a stream that asks for segments of this size.
 segment(Asked, Limit) when Asked =< Limit div 2 -> Asked;
@@ -58,10 +82,17 @@ is_new(Q) ->
     Created > erlang:system_info(start_time) + erlang:time_offset().
 
 fits(Q) ->
+    Bytes = bytes(Q),
+    is_integer(Bytes) andalso lists:all(fun(Limit) -> Bytes =< Limit end, own_limit(Q) ++ [L || {_, L} <- sizes(Q)]).
+
+%% The size of the leader's segments, which is what retention counts. Null if it has none yet.
+-spec bytes(amqqueue:amqqueue()) -> non_neg_integer() | null.
+bytes(Q) ->
     Ask = fun(M, F, Args) -> erpc:call(amqqueue:qnode(Q), M, F, Args, ?TIMEOUT) end,
-    Segments = Ask(filelib, wildcard, [filename:join(Ask(osiris_log, directory, [id(Q)]), "*.segment")]),
-    Bytes = lists:sum(Ask(lists, map, [fun filelib:file_size/1, Segments])),
-    Segments =/= [] andalso lists:all(fun(Limit) -> Bytes =< Limit end, own_limit(Q) ++ [L || {_, L} <- sizes(Q)]).
+    case Ask(filelib, wildcard, [filename:join(Ask(osiris_log, directory, [id(Q)]), "*.segment")]) of
+        [] -> null;
+        Segments -> lists:sum(Ask(lists, map, [fun filelib:file_size/1, Segments]))
+    end.
 
 %% Resizes the segments of a stream whose limit has changed a lot. Members read the size when they start. Some libraries'
 %% consumers do not survive that, so a stream that has any gets the size with its next leader change.

@@ -1,6 +1,6 @@
 %% Makes a declaration on any protocol fit the cluster's defaults: its default queue type, and its limits.
 -module(safeguard_declarations).
--export([declare/3, check_vhost_queue_limit/2, would_exceed_queue_limit/3]).
+-export([declare/3, restore/2, check_vhost_queue_limit/2, would_exceed_queue_limit/3]).
 
 %% Stored queues depend on the first for the check of their names, and MQTT clients for their queue's type.
 -guards([{rabbit_queue_type, [declare/2], required},
@@ -10,6 +10,8 @@
 %% Exclusive queues of one connection that do not count toward `max-queues`, because `max-connections` bounds them.
 %% A clean MQTT session has one for each QoS. FREE_QUEUES in rabbitmq_ec2/cluster/limits.py is the same.
 -define(FREE, 2).
+%% A key of the process dictionary, because RabbitMQ's declaration takes no options.
+-define(RESTORED, {?MODULE, restored}).
 
 %% The caller has authorized the declaration. A publish may also declare a delay queue, which is internal.
 declare(Declare, Asked, Node) ->
@@ -17,16 +19,48 @@ declare(Declare, Asked, Node) ->
             true -> safeguard_stomp:as_by_channel(Asked);
             false -> typed(Asked)
         end,
-    plugin_parts:runs(quorum_compat) andalso quorum_compat_overflow:prepare(Q),
-    case amqqueue:get_type(Q) of
-        rabbit_quorum_queue -> for_import(quorum_names:declare(amqqueue:get_name(Q), fun() -> Declare(Q, Node) end));
-        _ -> Declare(Q, Node)
+    case admit(Q) of
+        {ok, Admitted} -> create(Declare, Admitted, Node);
+        Refusal -> for_import(Refusal)
+    end.
+
+%% Runs Declare() for a queue from a backup. That keeps the overflow that it had, and no limit refuses it.
+-spec restore(quorum_compat_maxlen:mark(), fun(() -> Result)) -> Result.
+restore(Mark, Declare) ->
+    put(?RESTORED, Mark),
+    try Declare() after erase(?RESTORED) end.
+
+admit(Q) ->
+    IsNew = not rabbit_amqqueue:exists(amqqueue:get_name(Q)),
+    case IsNew andalso plugin_parts:runs(quorum_compat) of
+        true -> admit_new(rabbit_policy:set(Q), get(?RESTORED));
+        false -> {ok, Q}
+    end.
+
+admit_new(Q, undefined) ->
+    maybe
+        ok ?= quorum_compat_maxlen:check(Q),
+        ok ?= quorum_compat_stream:check(Q),
+        ok ?= quorum_compat_overflow:prepare(Q),
+        {ok, quorum_compat_maxlen:mark(Q)}
+    end;
+admit_new(Q, Mark) ->
+    _ = quorum_compat_overflow:prepare(Q),
+    {ok, quorum_compat_maxlen:mark(Q, Mark)}.
+
+create(Declare, Q, Node) ->
+    Result = case amqqueue:get_type(Q) of
+                 rabbit_quorum_queue -> quorum_names:declare(amqqueue:get_name(Q), fun() -> Declare(Q, Node) end);
+                 _ -> Declare(Q, Node)
+             end,
+    case Result of
+        {protocol_error, precondition_failed, "choose another name" ++ _, _} -> for_import(Result);
+        _ -> Result
     end.
 
 %% An import of definitions, which runs in a worker pool, ignores a refusal unless it is raised.
-for_import({protocol_error, precondition_failed, "choose another name" ++ _ = Format, Args} = Refusal) ->
-    case get(worker_pool_worker) of true -> rabbit_misc:precondition_failed(Format, Args); _ -> Refusal end;
-for_import(Result) -> Result.
+for_import({protocol_error, precondition_failed, Format, Args} = Refusal) ->
+    case get(worker_pool_worker) of true -> rabbit_misc:precondition_failed(Format, Args); _ -> Refusal end.
 
 %% MQTT gives the exclusive queue of a clean session the node's default type, and a quorum queue cannot be exclusive.
 typed(Q) ->

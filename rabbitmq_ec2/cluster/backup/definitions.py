@@ -23,6 +23,9 @@ RESTORE_API, DEFINITIONS_API = "message-restore", "message-backup-definitions"
 TABLE = "table"
 """An object's arguments with their AMQP types. Only the plugin exports it."""
 
+OVERFLOW_MARK = "dead_letters_overflow"
+"""A field of queues from release 0.13 on (plugin/src/compatibility/quorum_compat_maxlen.erl). No client chooses it."""
+
 IDENTITY = {
     "vhosts": ("name",),
     "users": ("name",),
@@ -122,11 +125,12 @@ def identity(section: str, item: Item) -> str:
 
 def same(one: Item, other: Item) -> bool:
     """Whether two objects are equal. The types of arguments count only if both have them."""
-    return one == other if TABLE in one and TABLE in other else _untyped(one) == _untyped(other)
+    has_types = TABLE in one and TABLE in other
+    return _untyped(one) == _untyped(other) and (not has_types or one[TABLE] == other[TABLE])
 
 
 def _untyped(item: Item) -> Item:
-    return {field: value for field, value in item.items() if field != TABLE}
+    return {field: value for field, value in item.items() if field not in (TABLE, OVERFLOW_MARK)}
 
 
 class Index:

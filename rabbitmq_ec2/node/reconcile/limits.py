@@ -7,18 +7,17 @@ A pass that finds nothing to change makes six read requests, and up to two more 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from rabbitmq_ec2.cluster.applied_objects import Key
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.declarations import VirtualHost
-from rabbitmq_ec2.cluster.errors import Rejected
+from rabbitmq_ec2.cluster.errors import Rejected, Unreachable
 from rabbitmq_ec2.cluster.held_dead_letters import Change, require_kept
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.limits import (
-    CLASSIC_QUEUES,
     DELIVERY_LIMIT,
     LIMIT_TAGS,
+    RESTORED_COPY,
     Policies,
     Policy,
     delivery_limit_policies,
@@ -28,6 +27,7 @@ from rabbitmq_ec2.cluster.limits import (
 from rabbitmq_ec2.node.reconcile.dead_letters import DeadLetters
 from rabbitmq_ec2.node.reconcile.policies import list_policies, missing_policies, set_policy
 from rabbitmq_ec2.node.reconcile.run import Run
+from rabbitmq_ec2.node.reconcile.trimming import dropping_queues, require_room
 
 
 class ReconcileLimits:
@@ -39,8 +39,9 @@ class ReconcileLimits:
     def hold(self, run: Run) -> None:
         """Set what is missing. What cannot be set becomes a problem of `run`."""
         broker = run.broker
-        listed = broker.get("vhosts?columns=name,tags&disable_stats=true", list)
+        listed = broker.get("vhosts?columns=name,tags,description&disable_stats=true", list)
         tags = {item["name"]: item.get("tags") or [] for item in listed if "name" in item}
+        copies = {item.get("name") for item in listed if str(item.get("description")).startswith(RESTORED_COPY)}
         vhosts = list(tags)
         # Deleting a virtual host begins with its permissions. A queue that is declared meanwhile would leave replicas
         # behind, so one that has lost them gets its dead-letter queues back only in the next pass.
@@ -56,9 +57,8 @@ class ReconcileLimits:
             if vhost not in no_limits:
                 with run.attempt(vhost=vhost, is_cap=True):
                     queues, own = run.declared.caps(vhost), declared.delivery_limits if declared else {}
-                    # The cap of classic queues stays last, because it can be refused.
                     caps = delivery_limit_policies(queues, own) | operator_policies(queues)
-                    if not declared and Key("vhosts", vhost) in run.ledger.owned:
+                    if not declared and (vhost in copies or Key("vhosts", vhost) in run.ledger.owned):
                         _keep_higher_caps(vhost, caps, limits)
                     _apply_limits(broker, vhost, caps, limits)
                     if declared:
@@ -89,7 +89,7 @@ def _enter(run: Run, vhosts: list[str]) -> set[str]:
 
 
 def _keep_higher_caps(vhost: str, wanted: Mapping[str, Policy], found: Policies) -> None:
-    """For an orphaned virtual host: falling back to lower caps would truncate its streams and drop-head queues."""
+    """For an orphaned virtual host or a backup's copy: the default caps could trim its streams and drop-head queues."""
     for name, policy in wanted.items():
         caps, old = policy["definition"], found.get((vhost, name), policy)["definition"]
         for key in {"max-length", "max-length-bytes"} & caps.keys() & old.keys():
@@ -102,10 +102,22 @@ def _shield(broker: Broker, vhost: str, found: Policies) -> None:
 
 
 def _apply_limits(broker: Broker, vhost: str, wanted: Mapping[str, Policy], found: Policies) -> None:
-    for name, policy in missing_policies(found, vhost, wanted):
-        if name == CLASSIC_QUEUES:
-            _require_room(broker, vhost, policy["definition"])
-        set_policy(broker, "operator-policies", vhost, name, policy)
+    missing = missing_policies(found, vhost, wanted)
+    queues = dropping_queues(broker, vhost) if missing else []
+
+    # One refused policy must not leave the other queues without limits.
+    refusals = []
+    for name, policy in missing:
+        try:
+            require_room(queues, vhost, name, policy, found)
+        except Unreachable as refusal:
+            refusals.append(refusal)
+        else:
+            set_policy(broker, "operator-policies", vhost, name, policy)
+
+    if refusals:
+        is_final = all(isinstance(refusal, Rejected) for refusal in refusals)
+        raise (Rejected if is_final else Unreachable)("; ".join(dict.fromkeys(map(str, refusals))))
 
 
 def _remove_delivery_limits(broker: Broker, vhost: str, wanted: Mapping[str, Policy], found: Policies) -> None:
@@ -123,18 +135,3 @@ def _apply_tags(broker: Broker, vhost: str, declared: VirtualHost, tags: list[st
         body = {"description": declared.owner, "default_queue_type": declared.default_queue_type}
         broker.change("PUT", f"vhosts/{quoted(vhost)}", {**body, "tags": ",".join(wanted)})
         log.info("virtual host %s: set its limits to %s", vhost, ", ".join(own) or "none")
-
-
-def _require_room(broker: Broker, vhost: str, cap: Mapping[str, Any]) -> None:
-    """Raises Rejected if a classic queue holds more than its new cap allows: RabbitMQ would drop the oldest.
-
-    It does so despite `reject-publish`, at once or when the queue next starts (`maybe_drop_head` in
-    rabbit_amqqueue_process.erl). This is the only request for statistics, made only for a new or changed cap.
-    """
-    for queue in broker.get(f"queues/{quoted(vhost)}?columns=name,type,messages,message_bytes", list):
-        messages, size = queue.get("messages", 0), queue.get("message_bytes", 0)
-        if queue.get("type") == "classic" and (messages > cap["max-length"] or size > cap["max-length-bytes"]):
-            raise Rejected(
-                f"classic queues get no new cap: {queue['name']} holds {messages} messages, {size} bytes, and would "
-                "lose the oldest"
-            )

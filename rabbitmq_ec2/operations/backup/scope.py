@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from rabbitmq_ec2.cluster.backup.archive import Queue
 from rabbitmq_ec2.cluster.backup.definitions import IDENTITY, Definitions, has_topology
 from rabbitmq_ec2.cluster.backup.findings import DEFINITION, Finding
-from rabbitmq_ec2.cluster.limits import DELAYED
+from rabbitmq_ec2.cluster.limits import DELAYED, RESTORED_COPY
 from rabbitmq_ec2.cluster.rotation import USERS
 from rabbitmq_ec2.operations.backup.routes import upstream
 
@@ -45,7 +45,7 @@ class Scope:
     @property
     def copy_description(self) -> str:
         """By which a repeated restore recognizes the virtual host that it created."""
-        return f"Restored copy of {self.vhost}"
+        return f"{RESTORED_COPY}{self.vhost}"
 
     def has(self, queue: Queue) -> bool:
         """Whether a queue of the backup is meant."""

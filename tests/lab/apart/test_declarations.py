@@ -1,4 +1,4 @@
-"""The declaration that all protocols share: a new queue's exemption, and a replica that starts too late."""
+"""The declaration that all protocols share: a new queue's overflow and limits, and a replica that starts too late."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor
@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.lab.apart.test_queue_semantics import declare, depth, drain, eventually, send
-from tests.lab.apart.test_team_limits import MIB, STREAM, names
+from tests.lab.apart.test_team_limits import BODY, MIB, STREAM, deploy, fill, kept, names
 from tests.lab.apart.values.outcomes import RefusedError
 from tests.lab.apart.values.team import Team, broker_with_all_protocols
 
@@ -15,6 +15,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("declarations")]
 DROP_HEAD = {"x-max-length": 3, "x-overflow": "drop-head"}
 REJECT = {"x-max-length": 3, "x-overflow": "reject-publish"}
 WAYS = ("amqp091", "amqp10", "http", "definitions", "restore")
+NEW = ("amqp091", "amqp10", "http", "definitions")
+"""The ways that create a new queue. A restore brings back an existing one."""
 MOST_EXEMPTIONS = 200
 
 SHORTEN_RAS_WAIT = """
@@ -127,7 +129,7 @@ def test_a_stream_does_not_inherit_a_lower_limit(team, channel, way):
     assert operator_policy(team, stream) == "streams"
 
 
-def test_imports_and_restores_go_on_at_the_limit_of_exemptions(broker):
+def test_at_the_limit_of_exemptions_only_a_restore_creates_a_queue_without_its_drop_head(broker):
     team = Team(broker, "full")
     broker.evaluate(f"""
         [ok = rabbit_policy:set_op(<<"full">>, <<"drop-head:", Name/binary>>, <<"^", Name/binary, "$">>,
@@ -136,18 +138,190 @@ def test_imports_and_restores_go_on_at_the_limit_of_exemptions(broker):
     load(team, "restore", {"last": DROP_HEAD})
 
     with broker.channel(vhost=team.name) as channel:
-        for way in ("definitions", "restore"):
-            load(team, way, {way: DROP_HEAD, f"{way}-next": REJECT})
-            assert_rejects(channel, way)
-            assert_rejects(channel, f"{way}-next")
-        with pytest.raises(RefusedError, match="already has 200 queues"):
-            create(team, "amqp091", "refused", DROP_HEAD)
+        load(team, "restore", {"restored": DROP_HEAD})
+        assert_rejects(channel, "restored")
+        for way in NEW:
+            with pytest.raises(RefusedError, match="already has 200 queues"):
+                create(team, way, "refused", DROP_HEAD)
+
+        create(team, "amqp091", "spilling", spilling(channel, "spilling"))
+        assert_dead_letters_overflow(channel, "spilling")
         assert len(names(broker, "operator-policies", team.name)) == MOST_EXEMPTIONS
         assert_drops_head(channel, "last")
 
         team.delete("queues", "last")
         create(team, "http", "last", REJECT)
         assert_rejects(channel, "last")
+
+
+# -- Imported exemptions --
+
+
+def saved(team, section, name, path="definitions"):
+    """One object of an export, as a document to import."""
+    exported = json.loads(team.operator.request("GET", path))
+    [item] = [item for item in exported[section] if (item["vhost"], item["name"]) == (team.name, name)]
+    return {section: [item]}
+
+
+@pytest.mark.parametrize("path", ["definitions", "message-backup-definitions"])
+def test_an_imported_exemption_does_not_apply_to_a_successor(team, channel, path):
+    queue = team.new_name()
+    declare(channel, queue, DROP_HEAD)
+    exemption = saved(team, "parameters", f"drop-head:{queue}")
+    team.delete("queues", queue)
+    declare(channel, queue, REJECT)
+
+    team.operator.request("POST", path, exemption)
+
+    assert operator_policy(team, queue) == f"drop-head:{queue}"
+    assert_rejects(channel, queue)
+
+
+@pytest.mark.parametrize("arguments", [{}, {"x-max-length-bytes": 8 * MIB}])
+def test_an_imported_exemption_does_not_trim_a_longer_stream(team, channel, arguments):
+    stream = team.new_name()
+    declare(channel, stream, STREAM | {"x-max-length-bytes": 200_000})
+    exemption = saved(team, "parameters", f"stream-limit:{stream}")
+    team.delete("queues", stream)
+    declare(channel, stream, STREAM | {"x-stream-max-segment-size-bytes": 100_000} | arguments)
+    fill(channel, stream, 10)
+
+    team.operator.request("POST", "definitions", exemption)
+
+    fill(channel, stream, 10)
+    assert kept(channel, stream) == 20 * len(BODY)
+
+
+# -- Overflow into a queue's own dead-letter exchange --
+
+
+def spilling(channel, queue):
+    """Declares QUEUE.spill, and returns the arguments of a queue of length 3 that dead-letters to it."""
+    declare(channel, f"{queue}.spill")
+    return {"x-max-length": 3, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": f"{queue}.spill"}
+
+
+def set_policy(team, queue, arguments, kind="policies"):
+    definition = {key.removeprefix("x-"): value for key, value in arguments.items()}
+    policy = {"pattern": f"^{queue}$", "apply-to": "queues", "priority": 5, "definition": definition}
+    team.operator.request("PUT", f"{kind}/{team.name}/{queue}", policy)
+
+
+def assert_dead_letters_overflow(channel, queue):
+    assert_drops_head(channel, queue)
+    eventually(lambda: depth(channel, f"{queue}.spill") == 17)
+    assert drain(channel, f"{queue}.spill") == list(range(17))
+
+
+@pytest.mark.parametrize(("way", "kind"), [*((way, "quorum") for way in NEW), ("amqp091", "classic")])
+def test_a_new_queue_dead_letters_its_overflow(team, channel, way, kind):
+    queue = team.new_name()
+    arguments = spilling(channel, queue) | {"x-queue-type": kind}
+    create(team, way, queue, arguments)
+    declare(channel, queue, arguments)
+    assert_dead_letters_overflow(channel, queue)
+
+
+@pytest.mark.parametrize("policy_is_first", [True, False])
+def test_a_policy_with_a_limit_and_an_exchange_dead_letters_the_overflow(team, channel, policy_is_first):
+    queue = team.new_name()
+    steps = [lambda: set_policy(team, queue, spilling(channel, queue)), lambda: declare(channel, queue)]
+    for step in steps if policy_is_first else reversed(steps):
+        step()
+
+    assert_dead_letters_overflow(channel, queue)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "policy", "kind"),
+    [
+        ({"x-overflow": "reject-publish"}, {}, ""),
+        ({"x-dead-letter-strategy": "at-least-once"}, {}, ""),
+        ({"x-dead-letter-exchange": "dead-letter.filter"}, {}, ""),
+        ({}, {"overflow": "reject-publish"}, "policies"),
+        ({}, {"dead-letter-strategy": "at-least-once"}, "policies"),
+        ({}, {"overflow": "reject-publish"}, "operator-policies"),
+    ],
+)
+def test_a_queue_that_asks_for_nacks_keeps_them(team, channel, arguments, policy, kind):
+    queue = team.new_name()
+    declare(channel, queue, spilling(channel, queue) | arguments)
+    if policy:
+        set_policy(team, queue, policy, kind)
+
+    assert_rejects(channel, queue)
+
+
+def test_a_later_limit_does_not_end_at_least_once_dead_lettering(team, channel):
+    queue = team.new_name()
+    declare(channel, queue, {"x-dead-letter-exchange": "missing"})
+    set_policy(team, queue, {"max-length": 3})
+    assert_rejects(channel, queue)
+
+
+@pytest.mark.parametrize(
+    ("way", "check"), [("amqp091", assert_dead_letters_overflow), ("restore", assert_rejects)], ids=["new", "of 0.12"]
+)
+def test_a_restored_queue_keeps_its_overflow(team, channel, way, check):
+    queue = team.new_name()
+    create(team, way, queue, spilling(channel, queue))
+    backup = saved(team, "queues", queue, "message-backup-definitions")
+    team.delete("queues", queue)
+
+    team.operator.request("POST", "message-backup-definitions", backup)
+
+    check(channel, queue)
+
+
+@pytest.mark.parametrize("way", NEW)
+def test_reject_publish_dlx_is_refused_with_the_alternatives(team, channel, way):
+    queue = team.new_name()
+    arguments = spilling(channel, queue) | {"x-overflow": "reject-publish-dlx"}
+    with pytest.raises(RefusedError, match=r"leave it out .* or use reject-publish .* or x-queue-type classic"):
+        create(team, way, queue, arguments)
+
+    create(team, "restore", queue, arguments)
+    create(team, way, queue, arguments | {"x-queue-type": "quorum"})
+    assert_rejects(channel, queue)
+
+
+def test_a_classic_queue_dead_letters_what_it_refuses(team, channel):
+    queue = team.new_name()
+    declare(channel, queue, spilling(channel, queue) | {"x-overflow": "reject-publish-dlx", "x-queue-type": "classic"})
+    assert send(channel, queue, 20) == 3
+    eventually(lambda: depth(channel, f"{queue}.spill") == 17)
+
+
+# -- Streams above the limit --
+
+
+@pytest.fixture(scope="module")
+def short(broker):
+    team = Team(broker, "short")
+    deploy(broker, team.name, queues={"max_stream_bytes": MIB})
+    return team
+
+
+@pytest.mark.parametrize("way", NEW)
+def test_a_stream_above_the_limit_is_refused_unless_it_existed(short, way):
+    stream, arguments = short.new_name(), STREAM | {"x-max-length-bytes": MIB + 1}
+    with pytest.raises(RefusedError, match=rf"asks for {MIB + 1} bytes, .* keep {MIB}; .* queues\.max_stream_bytes"):
+        create(short, way, stream, arguments)
+
+    create(short, "restore", stream, arguments)
+    create(short, way, stream, arguments)
+    create(short, way, short.new_name(), STREAM | {"x-max-length-bytes": MIB})
+
+
+def test_a_streams_policies_count_when_it_is_declared(short):
+    stream = short.new_name()
+    set_policy(short, stream, {"max-length-bytes": 2 * MIB})
+    with pytest.raises(RefusedError, match=f"max-length-bytes in policy {stream} asks for {2 * MIB}"):
+        create(short, "amqp091", stream, STREAM)
+
+    set_policy(short, stream, {"max-length-bytes": 2 * MIB}, "operator-policies")
+    create(short, "amqp091", stream, STREAM)
 
 
 @pytest.fixture(scope="module")

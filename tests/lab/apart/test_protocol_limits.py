@@ -260,9 +260,11 @@ def test_a_deleted_user_loses_its_stomp_connection(broker):
         assert CLOSED in [client.answer(10), client.answer(10)]
 
 
-def test_a_stream_keeps_no_more_than_the_cap_whatever_it_asks_for(broker, capped):
+def test_a_stream_can_neither_ask_for_more_than_the_cap_nor_keep_more(broker, capped):
     with stream(capped) as client:
-        assert client.create("events", {"max-length-bytes": str(100 * MIB)}) == 1
+        precondition_failed = 17
+        assert client.create("events", {"max-length-bytes": str(100 * MIB)}) == precondition_failed
+        assert client.create("events") == 1
     assert broker.evaluate(SEGMENT_SIZE) == str(MIB // 4)
     with stream(capped) as client, broker.channel(vhost=capped, user=capped) as channel:
         assert client.declare_publisher("events") == 1

@@ -1,5 +1,6 @@
 """Stream limits, budgets and declared policies (docs/teams.md, docs/queues.md), on two real brokers."""
 
+import re
 from contextlib import closing
 
 import pika
@@ -51,13 +52,17 @@ def brokers(tmp_path_factory):
 
 def deploy(brokers, vhost, **settings):
     """What an agent does with one entry of `virtual_hosts`."""
+    assert try_to_deploy(brokers, vhost, **settings) == []
+
+
+def try_to_deploy(brokers, vhost, **settings):
     declared = declarations(as_environment({"virtual_hosts": {vhost: {"owner": "team", **settings}}, "users": {}}))
     run, topology = Run(management(brokers), declared), Topology(declared)
     topology.read(run)
     topology.apply(run, "vhosts", "vhost-limits")
     ReconcileLimits().hold(run)
     topology.apply(run, "queues", "policies")
-    assert run.problems == []
+    return run.problems
 
 
 def fill(channel, queue, count):
@@ -144,9 +149,9 @@ def test_a_classic_queues_consumers_are_limited_from_another_node_until_the_limi
         (1024 * MIB, {"x-max-length-bytes": 10**6, "x-stream-max-segment-size-bytes": 500_000}, 10**6),
         (1024 * MIB, {"x-max-length-bytes": 10**6}, 10**6),
         (MIB, {}, MIB),
-        (MIB, {"x-max-length-bytes": 10**9, "x-stream-max-segment-size-bytes": 10**8}, MIB),
+        (MIB, {"x-stream-max-segment-size-bytes": 10**8}, MIB),
     ],
-    ids=["own limit and segments", "own limit", "cap", "cap below own limit"],
+    ids=["own limit and segments", "own limit", "cap", "cap below own segments"],
 )
 def test_a_stream_keeps_the_lower_limit_from_its_first_message(brokers, cap, arguments, limit):
     deploy(brokers, "streams", queues={"max_length_bytes": cap})
@@ -163,7 +168,7 @@ def test_a_stream_follows_its_limits_however_it_was_declared(brokers):
     deploy(brokers, "declared", definitions={"queues": queues})
     epoch = 'maps:get(epoch, amqqueue:get_type_state(element(2, rabbit_amqqueue:lookup({resource, <<"declared">>, queue, <<"s">>})))).'  # noqa: E501
     with brokers.channel(vhost="declared") as channel:
-        for cap, limit in ((1024 * MIB, 4 * MIB), (MIB, MIB)):
+        for cap, limit in ((MIB, MIB), (1024 * MIB, 4 * MIB)):
             deploy(brokers, "declared", queues={"max_length_bytes": cap})
             sweep(brokers)
             fill(channel, "s", 100)
@@ -171,7 +176,7 @@ def test_a_stream_follows_its_limits_however_it_was_declared(brokers):
         before = brokers.evaluate(epoch)
         sweep(brokers)
         assert brokers.evaluate(epoch) == before, "a stream that is in order is not restarted"
-    assert names(brokers, "operator-policies", "declared") == set()
+    assert names(brokers, "operator-policies", "declared") == {"stream-limit:s"}
 
 
 def test_a_regular_policy_replaces_the_argument_and_keeps_its_other_keys(brokers):
@@ -191,6 +196,46 @@ def test_a_refused_stream_leaves_no_policy(brokers):
         declare(channel, "s", STREAM | {"x-max-length-bytes": 10**6})
     assert names(brokers, "policies", "churn") | names(brokers, "operator-policies", "churn") == set()
     deploy(brokers, "churn", max_queues=1)
+
+
+# -- Lower limits --
+
+
+def test_a_lower_limit_is_refused_until_streams_and_dropping_queues_are_shrunk(brokers):
+    lower = {"max_stream_bytes": MIB, "max_length": 1000}
+    spill = {"x-max-length": 5000, "x-dead-letter-exchange": "amq.fanout"}
+    queues = {"ring": {"x-overflow": "drop-head"}, "spilling": spill, "rejecting": {}}
+
+    deploy(brokers, "lowered")
+    with brokers.channel(vhost="lowered") as channel:
+        declare(channel, "history", STREAM | {"x-stream-max-segment-size-bytes": 250_000})
+        fill(channel, "history", 30)
+        for queue, arguments in queues.items():
+            declare(channel, queue, arguments)
+            channel.queue_bind(queue, "amq.direct", "all")
+        unconfirmed = channel.connection.channel()
+        send(unconfirmed, "all", 1100, "amq.direct")
+        eventually(lambda: all(depth(channel, queue) == 1100 for queue in queues))
+
+        [problem] = try_to_deploy(brokers, "lowered", queues=lower)
+        sweep(brokers)
+
+        assert problem.is_final
+        assert set(re.findall(r"(\w+) holds \d+", problem.text)) == {"history", "ring", "spilling"}
+        assert [depth(channel, queue) for queue in queues] == [1100] * 3
+        assert kept(channel, "history") == 30 * len(BODY)
+
+        # docs/queues.md, "Lower a limit"
+        policies = {
+            "history": {"pattern": "^history$", "apply_to": "streams", "definition": {"max-length-bytes": MIB}},
+            "ring": {"pattern": "^(ring|spilling)$", "apply_to": "quorum_queues", "definition": {"max-length": 1000}},
+        }
+        deploy(brokers, "lowered", policies=policies)
+        deploy(brokers, "lowered", policies=policies, queues=lower)
+
+        assert [depth(channel, queue) for queue in queues] == [1000, 1000, 1100]
+        eventually(lambda: MIB / 2 <= kept(channel, "history") <= MIB * 1.5)
+    brokers.api("DELETE", "vhosts/lowered")
 
 
 # -- Delivery limits --

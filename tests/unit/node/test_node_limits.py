@@ -1,5 +1,6 @@
 """Every virtual host gets the cluster's limits and a place for its dead letters, whatever its team does."""
 
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -11,10 +12,12 @@ from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.limits import hides_dead_lettering, operator_policies, policies, shields
 from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.node.tasks.apply_declarations import DRIFT_SECONDS, ApplyDeclarations
+from rabbitmq_ec2.operations.backup.scope import Scope
 from tests.unit.node.world import NODE, PEERS, QUEUES, World
 
 LIMITS = {"quorum-queues", "classic-queues", "streams", "holding-queues", "delayed-messages", "dead-letter.discard"}
 LIMITS |= {"delivery-limit:"}
+CAP = QUEUES.stream_bytes
 ORDINARY = {"quorum-queues", "holding-queues", "delayed-messages", "dead-letter.discard"}
 
 
@@ -37,6 +40,7 @@ class Api:
             on(f"GET /api/{kind}", lambda kind=kind: self.found[kind])
         for path, vhost in (("%2F", "/"), ("orders", "orders")):
             on(f"GET /api/queues/{path}", [])
+            on(f"GET /api/dropping-queues/{path}", [])
             on(f"GET /api/held-dead-letters/{path}", [])
             self._accept(
                 f"PUT /api/permissions/{path}/administrator", lambda _, vhost=vhost: self.permitted.append(vhost)
@@ -154,7 +158,7 @@ def test_a_classic_queue_that_would_lose_messages_to_a_new_cap_keeps_them(api: A
     long = {"type": "classic", "name": "old", "messages": QUEUES.max_length + 1, "message_bytes": 5}
     api.world.loopback.on("GET /api/queues/orders", [{**long, "type": "quorum"}, long])
     task = api.agent()
-    with pytest.raises(NotYet, match=r"virtual host orders: classic queues get no new cap: old holds \d+ messages"):
+    with pytest.raises(NotYet, match=r"virtual host orders: the new limit would delete .* old holds \d+ messages"):
         task()
     assert api.names("operator-policies", "orders") == LIMITS - {"classic-queues"}
     assert api.names("operator-policies", "/") == LIMITS
@@ -163,6 +167,48 @@ def test_a_classic_queue_that_would_lose_messages_to_a_new_cap_keeps_them(api: A
     api.world.loopback.on("GET /api/queues/orders", [long])
     task()
     assert api.names("operator-policies", "orders") == LIMITS
+
+
+def stream_cap(api: Api) -> int:
+    [policy] = [one for one in api.found["operator-policies"] if (one["vhost"], one["name"]) == ("orders", "streams")]
+    return int(policy["definition"]["max-length-bytes"])
+
+
+@pytest.mark.parametrize(
+    ("stream", "measured", "refusal"),
+    [
+        ({}, {"message_bytes": CAP + 1}, "would delete the oldest messages: s holds"),
+        ({}, {"message_bytes": CAP}, ""),
+        ({}, {"message_bytes": None}, "of s, whose size is unknown"),
+        ({"operator_policy": "stream-limit:s"}, {"message_bytes": CAP + 1}, "would delete"),
+        ({"operator_policy": "long"}, {"message_bytes": CAP + 1}, ""),
+        ({"effective_policy_definition": {"max-length-bytes": CAP}}, {"message_bytes": CAP + 1}, ""),
+        ({"segments": 2, "messages": 5}, None, "of s, whose size is unknown"),
+        ({"segments": 1, "messages": 5}, None, ""),
+    ],
+)
+def test_a_stream_gets_a_lower_cap_only_if_that_deletes_nothing(
+    api: Api, stream: dict[str, Any], measured: Any, refusal: str
+) -> None:
+    higher = {**operator_policies(QUEUES)["streams"], "vhost": "orders", "definition": {"max-length-bytes": 2 * CAP}}
+    api.found["operator-policies"] += [{**higher, "name": "streams"}, {**higher, "name": "long", "priority": 1}]
+    api.world.loopback.on("GET /api/queues/orders", [{"name": "s", "type": "stream", **stream}])
+    sizes = [{"name": "s", **(measured or {})}]
+    api.world.loopback.on("GET /api/dropping-queues/orders", sizes, status=200 if measured else 404)
+
+    with pytest.raises(NotYet, match=refusal) if refusal else nullcontext():
+        api.agent()()
+
+    assert stream_cap(api) == (2 * CAP if refusal else CAP)
+    assert api.names("operator-policies", "orders") == {"long", *LIMITS}
+
+
+def test_the_copy_of_a_backup_keeps_the_higher_caps_of_its_original(api: Api) -> None:
+    higher = {**operator_policies(QUEUES)["streams"], "definition": {"max-length-bytes": 2 * CAP}}
+    api.found["operator-policies"].append({"vhost": "orders", "name": "streams", **higher})
+    api.world.loopback.on("GET /api/vhosts", [{"name": "orders", "description": Scope("shop").copy_description}])
+    api.agent()()
+    assert stream_cap(api) == 2 * CAP
 
 
 @pytest.mark.parametrize(

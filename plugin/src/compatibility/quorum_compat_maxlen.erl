@@ -1,0 +1,101 @@
+%% Lets a queue with its own length limit and dead-letter exchange dead-letter its overflow, as on stock RabbitMQ. The
+%% cluster's `reject-publish` would discard what a publisher without confirms sends to it.
+%%
+%% Only a mark in the queue's record is stored, and the guard of args_policy_lookup/3 does the rest. A leader of release
+%% 0.12 ignores the mark and nacks. An operator policy would be removed by that release, or given to a later queue.
+-module(quorum_compat_maxlen).
+-export([check/1, mark/1, mark/2, mark_of/1, overflow/1]).
+-export_type([mark/0]).
+
+%% `declared`: the queue had both settings from the start. `by_policy`: it needs a policy that names the exchange,
+%% which ends at-least-once dead-lettering anyway. A later limit alone would delete the dead letters that it holds.
+%% `none`: the queue is from an earlier release, and keeps its nacks.
+-type mark() :: declared | by_policy | none.
+
+-define(MARK, dead_letters_overflow).
+-define(EXCHANGE, <<"dead-letter-exchange">>).
+-define(STRATEGY, <<"dead-letter-strategy">>).
+%% FILTER and DISCARD of rabbitmq_ec2/cluster/limits.py, which both discard a queue's overflow.
+-define(OF_CLUSTER, [<<"dead-letter.filter">>, <<"dead-letter.discard">>]).
+
+%% Refuses a new quorum queue that expects refused messages in its dead-letter exchange. AMQP cuts a reply at 255 bytes.
+-spec check(amqqueue:amqqueue()) -> ok | {protocol_error, precondition_failed, string(), list()}.
+check(Q) ->
+    IsQuorum = amqqueue:get_type(Q) =:= rabbit_quorum_queue,
+    case IsQuorum andalso argument(<<"overflow">>, Q) =:= <<"reject-publish-dlx">> andalso has_own_exchange(Q) of
+        true ->
+            {protocol_error, precondition_failed,
+             "a quorum queue cannot do x-overflow reject-publish-dlx; leave it out to dead-letter the oldest messages, "
+             "or use reject-publish with publisher confirms, or x-queue-type classic: ~ts",
+             [rabbit_misc:rs(amqqueue:get_name(Q))]};
+        false -> ok
+    end.
+
+%% Marks a new queue, whose record has its policies.
+-spec mark(amqqueue:amqqueue()) -> amqqueue:amqqueue().
+mark(Q) ->
+    case has_own_limit(Q) andalso has_own_exchange(Q) of
+        true -> mark(Q, declared);
+        false -> mark(Q, by_policy)
+    end.
+
+-spec mark(amqqueue:amqqueue(), mark()) -> amqqueue:amqqueue().
+mark(Q, Mark) ->
+    case Mark =/= none andalso lists:member(amqqueue:get_type(Q), [rabbit_quorum_queue, rabbit_classic_queue]) of
+        true -> amqqueue:set_options(Q, (amqqueue:get_options(Q))#{?MARK => Mark});
+        false -> Q
+    end.
+
+-spec mark_of(amqqueue:amqqueue()) -> mark().
+mark_of(Q) ->
+    case amqqueue:get_options(Q) of
+        #{?MARK := Mark} -> Mark;
+        _ -> none
+    end.
+
+%% The value that replaces `overflow` in the cluster's operator policy, in a list of at most one.
+-spec overflow(amqqueue:amqqueue()) -> [binary()].
+overflow(Q) ->
+    IsEligible = case mark_of(Q) of
+                     declared -> true;
+                     by_policy -> is_own(of_policy(?EXCHANGE, Q));
+                     none -> false
+                 end,
+    Applies = IsEligible andalso has_own_limit(Q) andalso has_own_exchange(Q) andalso not asks_for_nacks(Q),
+
+    case Applies andalso plugin_parts:runs(?MODULE) of
+        true -> [on_stock(amqqueue:get_type(Q), of_policy(<<"overflow">>, Q))];
+        false -> []
+    end.
+
+on_stock(rabbit_classic_queue, <<"reject-publish-dlx">> = Overflow) -> Overflow;
+on_stock(_, _) -> <<"drop-head">>.
+
+has_own_limit(Q) -> is_integer(setting(<<"max-length">>, Q)) orelse is_integer(setting(<<"max-length-bytes">>, Q)).
+
+has_own_exchange(Q) -> is_own(setting(?EXCHANGE, Q)).
+
+is_own(Exchange) -> is_binary(Exchange) andalso not lists:member(Exchange, ?OF_CLUSTER).
+
+%% At-least-once dead-lettering needs `reject-publish`. The strategy that comes with the cluster's exchange is no request.
+asks_for_nacks(Q) ->
+    Strategy = case lists:member(of_policy(?EXCHANGE, Q), ?OF_CLUSTER) of
+                   true -> argument(?STRATEGY, Q);
+                   false -> setting(?STRATEGY, Q)
+               end,
+    Overflows = [argument(<<"overflow">>, Q), of_policy(<<"overflow">>, Q)],
+    Strategy =:= <<"at-least-once">> orelse lists:member(<<"reject-publish">>, Overflows).
+
+setting(Key, Q) ->
+    case argument(Key, Q) of
+        undefined -> of_policy(Key, Q);
+        Value -> Value
+    end.
+
+argument(Key, Q) ->
+    case rabbit_misc:table_lookup(amqqueue:get_arguments(Q), <<"x-", Key/binary>>) of
+        {_, Value} -> Value;
+        undefined -> undefined
+    end.
+
+of_policy(Key, Q) -> rabbit_policy:get(Key, amqqueue:set_operator_policy(Q, undefined)).
