@@ -4,7 +4,8 @@
 -export([args_policy_lookup/4, consume/4, settle/6]).
 
 -guards([{rabbit_queue_type_util, [args_policy_lookup/3],
-          "A policy without a dead-letter exchange makes its queues drop dead letters, a TTL of centuries crashes a "
+          "A policy without a dead-letter exchange makes its queues drop dead letters, a full queue does not "
+          "dead-letter its overflow, an imported exemption applies to the wrong queue, a TTL of centuries crashes a "
           "classic queue, and a new stream's segments do not fit its limit at first."},
          {rabbit_queue_type, [consume/3], "A consumer timeout of centuries is stored as it is given."},
          {rabbit_queue_type, [settle/5], "An AMQP 1.0 consumer can hide a message for good with a delivery time in the wrong unit."}]).
@@ -17,6 +18,9 @@
 -define(LONG_MAX, (1 bsl 63 - 1)).
 
 %% The queue keeps its arguments and policies as they were given, so a redeclaration still matches.
+args_policy_lookup(Lookup, Name, Resolve, Q)
+  when Name =:= <<"overflow">>; Name =:= <<"max-length">>; Name =:= <<"max-length-bytes">> ->
+    Lookup(Name, Resolve, quorum_compat_overflow:as_asked(Name, Q));
 args_policy_lookup(Lookup, <<"stream-max-segment-size-bytes">> = Name, Resolve, Q) ->
     quorum_compat_stream:fitted(setting(Name, Lookup(Name, Resolve, Q)), Lookup(<<"max-length-bytes">>, Resolve, Q));
 args_policy_lookup(Lookup, Name, Resolve, Q) when Name =:= <<"dead-letter-exchange">>; Name =:= <<"dead-letter-strategy">> ->
