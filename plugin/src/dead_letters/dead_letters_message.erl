@@ -41,7 +41,13 @@ fingerprint(Msg) ->
 %% Without `ttl`, the message cannot expire by itself, while AMQP 0-9-1 and STOMP still deliver its `expiration`.
 -spec revived(mc:state()) -> mc:state().
 revived(Msg) ->
-    {{Queue, _}, Exchange, Keys} = last_death(Msg),
+    {{Queue, _} = Origin, Exchange, Recorded} = last_death(Msg),
+    %% A delayed message has yet to be routed, also by the keys of its `BCC` header, which a death does not record.
+    Keys = case delayed_exchange_unroutable:is_origin(Origin) andalso not was_published(Msg) of
+               true -> mc:routing_keys(Msg);
+               false -> Recorded
+           end,
+
     {mc, Protocol, Data, Annotations} = case deaths(Msg) of
                                             [] -> without_death_headers(Msg);
                                             Deaths -> with_deaths(before(Queue, Deaths), Msg)

@@ -114,7 +114,7 @@ select(Messages, #sweep{request = #{act := Act, origin := From, reason := For}, 
             lists:foldl(fun doom/2, Sweep, Letters);
         replay ->
             {Letters, Sweep} = lists:foldl(fun address/2, {[], Sweep0}, Matching),
-            maps:fold(fun replay/3, Sweep, maps:groups_from_list(fun({{_, To}, _, _}) -> To end, lists:reverse(Letters)))
+            maps:fold(fun replay/3, Sweep, maps:groups_from_list(fun({{_, Queues}, _, _}) -> Queues end, lists:reverse(Letters)))
     end.
 
 within_limit(Matching, #sweep{request = #{limit := Limit}, selected = Before} = Sweep) ->
@@ -157,21 +157,37 @@ delete(Origin, Fingerprints, #sweep{hold = Hold0} = Sweep) ->
 
 %% ---- Replaying ----
 
-%% Collects {Group, Letter, the message to send}. A letter without a queue would use up the limit of every replay.
+%% Collects {{Origin, Queues}, Letter, the message to send}. A letter without a queue would use up the limit of every replay.
 address(_, {_, #sweep{selected = Limit, request = #{limit := Limit}}} = Enough) -> Enough;
 address({Origin, Letter}, {Letters, Sweep0}) ->
-    {{To, Msg}, Sweep1} = destination(Origin, Letter, Sweep0),
-    #sweep{targets = #{To := Target}, selected = Selected} = Sweep = with_target(To, Sweep1),
+    {Queues, Msg, Sweep1} = destinations(Origin, Letter, Sweep0),
+    #sweep{targets = Targets, selected = Selected} = Sweep = lists:foldl(fun with_target/2, Sweep1, Queues),
+    Absent = [{To, Target} || To := Target <- maps:with(Queues, Targets), lists:member(Target, [no_origin, missing])],
 
-    case lists:member(Target, [no_origin, missing]) of
-        true -> {Letters, count([{{Origin, To}, Target}], Sweep)};
-        false -> {[{{Origin, To}, Letter, Msg} | Letters], sample(Origin, Letter, Sweep#sweep{selected = Selected + 1})}
+    case {Queues, Absent} of
+        {[], _} -> {Letters, count([{{Origin, element(1, Origin)}, no_route}], Sweep)};
+        {_, [{To, Obstacle} | _]} -> {Letters, count([{{Origin, To}, Obstacle}], Sweep)};
+        _ -> {[{{Origin, Queues}, Letter, Msg} | Letters], sample(Origin, Letter, Sweep#sweep{selected = Selected + 1})}
     end.
 
 %% From each queue's first rejected letter, the client can tell a framework that has retried the message itself.
 sample({Queue, <<"rejected">>} = Origin, Letter, #sweep{sampled = Sampled} = Sweep) when not is_map_key(Queue, Sampled) ->
     preview({Origin, Letter}, Sweep#sweep{sampled = Sampled#{Queue => true}});
 sample(_, _, Sweep) -> Sweep.
+
+%% A delayed message that had no route is routed now. Every other letter is for one queue.
+destinations({Queue, _} = Origin, Letter, #sweep{request = #{queue := QName}} = Sweep0) ->
+    case delayed_exchange_unroutable:is_origin(Origin) of
+        true ->
+            Msg = dead_letters_message:revived(Letter),
+            case delayed_exchange_unroutable:routes(QName#resource{name = Queue}, Msg) of
+                unknown -> error(metadata_store_unavailable);
+                Queues -> {Queues, Msg, Sweep0}
+            end;
+        false ->
+            {{To, Msg}, Sweep} = destination(Origin, Letter, Sweep0),
+            {[To], Msg, Sweep}
+    end.
 
 destination({Queue, <<"expired">>}, Letter, #sweep{request = #{queue := QName, force := Force}, forwardings = Known} = Sweep) ->
     Forwarding = case Known of
@@ -190,28 +206,36 @@ with_target(Queue, #sweep{request = #{queue := QName, force := Force}, targets =
     Sweep#sweep{targets = Targets#{Queue => dead_letters_target:open(rabbit_misc:r(QName, queue, Queue), Force)}}.
 
 replay(_, [], Sweep) -> Sweep;
-replay(Queue, Letters, #sweep{targets = Targets} = Sweep0) ->
-    Target0 = map_get(Queue, Targets),
-    {Now, Later} = case dead_letters_target:is_paced(Target0) of
+replay(Queues, Letters, #sweep{targets = Targets} = Sweep0) ->
+    Own0 = maps:with(Queues, Targets),
+    {Now, Later} = case lists:any(fun dead_letters_target:is_paced/1, maps:values(Own0)) of
                        true -> lists:split(1, Letters);
                        false -> {Letters, []}
                    end,
 
-    {Target, Sweep} = move(Now, Target0, Sweep0),
-    replay(Queue, Later, Sweep#sweep{targets = Targets#{Queue => Target}}).
+    {Own, Sweep} = move(Now, Own0, Sweep0),
+    replay(Queues, Later, Sweep#sweep{targets = maps:merge(Targets, Own)}).
 
-move(Letters, Target0, #sweep{request = #{apply := Apply}} = Sweep) when not Apply; is_atom(Target0) ->
-    {Groups, _, Messages} = lists:unzip3(Letters),
-    {Fates, Target} = lists:mapfoldl(fun dead_letters_target:admit/2, Target0, Messages),
-    {Target, count(lists:zip(Groups, Fates), Sweep)};
-move(Letters, Target0, #sweep{hold = Hold0} = Sweep) ->
+move(Letters, Targets, #sweep{request = #{apply := Apply}} = Sweep) ->
+    IsBlocked = lists:any(fun is_atom/1, maps:values(Targets)),
+    case Apply andalso not IsBlocked of
+        true -> send(Letters, Targets, Sweep);
+        false -> plan(Letters, Targets, Sweep)
+    end.
+
+plan(Letters, Targets0, Sweep) ->
+    {Fates, Targets} = dead_letters_fanout:admit([Msg || {_, _, Msg} <- Letters], Targets0),
+    {Targets, count([{{Origin, To}, Fate} || {{{Origin, _}, _, _}, {To, Fate}} <- lists:zip(Letters, Fates)], Sweep)}.
+
+send(Letters, Targets0, #sweep{hold = Hold0} = Sweep) ->
     {Taken, Hold1} = dead_letters_hold:take([dead_letters_message:fingerprint(Letter) || {_, Letter, _} <- Letters], Hold0),
     {Held, Elsewhere} = lists:partition(fun({One, _}) -> One =/= elsewhere end, lists:zip(Taken, Letters)),
     require_client(Sweep),
 
-    {Fates, Target} = dead_letters_target:send([Msg || {_, {_, _, Msg}} <- Held], Target0),
-    Sent = lists:zip(Held, Fates),
-    Hold = dead_letters_hold:remove([{One, Group} || {{One, {Group, _, _}}, done} <- Sent], Hold1),
+    {Fates, Targets} = dead_letters_fanout:send([Msg || {_, {_, _, Msg}} <- Held], Targets0),
+    Sent = [{One, {Origin, To}, Fate} || {{One, {{Origin, _}, _, _}}, {To, Fate}} <- lists:zip(Held, Fates)],
+    Hold = dead_letters_hold:remove([{One, Group} || {One, Group, done} <- Sent], Hold1),
 
-    Outcomes = [{Group, Fate} || {{_, {Group, _, _}}, Fate} <- Sent] ++ [{Group, elsewhere} || {_, {Group, _, _}} <- Elsewhere],
-    {Target, count(Outcomes, Sweep#sweep{hold = Hold})}.
+    Outcomes = [{Group, Fate} || {_, Group, Fate} <- Sent]
+               ++ [{{Origin, To}, elsewhere} || {_, {{Origin, [To | _]}, _, _}} <- Elsewhere],
+    {Targets, count(Outcomes, Sweep#sweep{hold = Hold})}.

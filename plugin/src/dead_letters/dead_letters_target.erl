@@ -5,7 +5,7 @@
 -module(dead_letters_target).
 -include_lib("rabbit_common/include/resource.hrl").
 -export([open/2, admit/2, is_paced/1, send/2, is_consumed/1]).
--export_type([target/0]).
+-export_type([target/0, obstacle/0]).
 
 %% Milliseconds: the wait for a free consumer, and the shortest TTL at which a delivery can be told from an expiry.
 -define(PATIENCE, 10000).

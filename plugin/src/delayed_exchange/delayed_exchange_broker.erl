@@ -160,7 +160,7 @@ show_late(Milliseconds) ->
 
 %% A message's TTL starts when it reaches its target queues, so it is paused during the delay.
 intercept(Published, #{vhost := VHost, protocol := Protocol} = Context, incoming, _) ->
-    Msg = with_delay_annotation(Protocol, Published),
+    Msg = with_mandatory_flag(Protocol, with_delay_annotation(Protocol, Published)),
     delayed_exchange_guard:check_message(Msg, Protocol),
     case mc:exchange(Msg) =/= <<>> andalso rabbit_exchange:lookup(rabbit_misc:r(VHost, exchange, mc:exchange(Msg))) of
         {ok, #exchange{name = XName, type = 'x-delayed-message'} = X} ->
@@ -170,7 +170,19 @@ intercept(Published, #{vhost := VHost, protocol := Protocol} = Context, incoming
     end;
 intercept(Msg, _, _, _) -> Msg.
 
-intercept(Method, Content, _) -> delayed_exchange_guard:check_method(Method), {Method, Content}.
+intercept(Method, Content, _) ->
+    delayed_exchange_guard:check_method(Method),
+    delayed_exchange_unroutable:note_method(Method),
+    {Method, Content}.
+
+%% A binding can lead to a delayed exchange from any other but the default one.
+with_mandatory_flag(Protocol, Msg) ->
+    case mc:exchange(Msg) =/= <<>> andalso has_delay_header(Msg) of
+        true -> delayed_exchange_unroutable:mark(Protocol, Msg);
+        false -> Msg
+    end.
+
+has_delay_header(Msg) -> try mc:x_header(<<"x-delay">>, Msg) =/= undefined catch error:_ -> true end.
 
 init(_) -> undefined.
 %% RabbitMQ uses this list to find interceptors that change the same method. This one changes none.
@@ -388,17 +400,18 @@ with_delay_annotation(amqp10, Msg) ->
     maybe
         #{<<"x-delay">> := Value} ?= mc:routing_headers(Msg, []),
         undefined ?= delay_header(Msg),
-        Delay = delay_in({untyped, Value}),
-        true ?= Delay > 0,
-        mc:set_annotation(<<"x-delay">>, annotation_value(Value, Delay), Msg)
+        true ?= delay_in({untyped, Value}) > 0,
+        mc:set_annotation(<<"x-delay">>, annotation_value(Value), Msg)
     else
         _ -> Msg
     end;
 with_delay_annotation(_, Msg) -> Msg.
 
-%% A string stays one, because a headers exchange matches the annotation in place of the property.
-annotation_value(Property, _) when is_binary(Property) -> Property;
-annotation_value(_, Delay) -> Delay.
+%% A headers exchange and the consumers of other protocols get the annotation in place of the property, so it has the same
+%% value. RabbitMQ can infer only the type of a string or a signed integer.
+annotation_value(Property) when is_float(Property) -> {double, Property};
+annotation_value(Property) when is_integer(Property), Property >= 1 bsl 63 -> {ulong, Property};
+annotation_value(Property) -> Property.
 
 %% Without the safeguards, RabbitMQ cannot read a decimal or the float of a `modified` outcome in this way.
 delay_header(Msg) ->
@@ -444,7 +457,7 @@ left(Msg) ->
 %% The message as its target queues receive it, without the annotations of the delay. As in the archived plugin, a negative
 %% `x-delay` tells consumers that it was delayed, and exchanges that the delay is over.
 released(Msg0) ->
-    Msg = lists:foldl(fun(Key, M) -> element(2, mc:take_annotation(Key, M)) end, Msg0,
+    Msg = lists:foldl(fun(Key, M) -> element(2, mc:take_annotation(Key, M)) end, delayed_exchange_unroutable:unmark(Msg0),
                       [delivery_count, acquired_count, <<"x-delivery-count">>, <<"x-acquired-count">>,
                        <<"x-opt-delivery-time">>, ?LEFT, ?TTL]),
     Delayed = case delay(Msg) of 0 -> Msg; Delay -> mc:set_annotation(<<"x-delay">>, -Delay, Msg) end,

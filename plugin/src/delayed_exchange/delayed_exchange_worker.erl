@@ -47,7 +47,8 @@
                 alone,                  % since when the exchange has been missing
                 leaving}).              % the caller of leave/1
 
--record(going, {due, size, open, left = []}). % open: queues yet to answer; left: queues that refused
+-record(going, {due, size, open, left = [], % open: queues yet to answer; left: queues that refused
+                is_routed = true}).         % false on its way to `unroutable`
 -record(target, {sender, out = 0, heard, is_silent = false}). % out: number of messages without an answer
 
 start_link(QName) -> gen_server:start_link(?MODULE, QName, []).
@@ -168,19 +169,30 @@ send_due(#state{held = Held, going = Going, stuck = Stuck} = S) ->
             end
     end.
 
-go(Due, Id, Msg0, #state{exchange = XName, going = Going} = S) ->
+go(Due, Id, Msg0, #state{queue = QName, exchange = XName} = S) ->
     Msg = delayed_exchange_broker:released(Msg0),
-    Targets = case delayed_exchange_broker:left(Msg0) of
-                  all -> delayed_exchange_broker:targets(XName, Msg);
-                  Left -> Left
-              end,
-    Size = delayed_exchange_broker:size(Msg0),
-    New = #going{due = Due, size = Size, open = Targets},
-    case Targets of
-        unknown -> return(delayed_exchange_time:retry(Due), all, Id, S#state{bytes = S#state.bytes - Size});
-        [] -> answered_by_all(Id, New, S);
-        _ -> lists:foldl(fun(Target, A) -> send(Target, Id, Msg, A) end, S#state{going = Going#{Id => New}}, Targets)
+    Fate = case delayed_exchange_broker:left(Msg0) of
+               all -> delayed_exchange_unroutable:fate(QName, Msg0, delayed_exchange_broker:targets(XName, Msg));
+               Left -> {deliver, Left}
+           end,
+    New = #going{due = Due, size = delayed_exchange_broker:size(Msg0)},
+
+    case Fate of
+        {deliver, Targets} ->
+            send_to_all(Id, Msg, New#going{open = Targets}, S);
+        {keep, Target} ->
+            send_to_all(Id, delayed_exchange_unroutable:letter(QName, Msg), New#going{open = [Target], is_routed = false}, S);
+        wait ->
+            answered_by_all(Id, New#going{left = all}, S);
+        drop ->
+            delayed_exchange_stats:dropped(XName),
+            answered_by_all(Id, New, S);
+        unknown ->
+            return(delayed_exchange_time:retry(Due), all, Id, S#state{bytes = S#state.bytes - New#going.size})
     end.
+
+send_to_all(Id, Msg, #going{open = Targets} = New, #state{going = Going} = S) ->
+    lists:foldl(fun(Target, A) -> send(Target, Id, Msg, A) end, S#state{going = Going#{Id => New}}, Targets).
 
 send({QName, _} = Target, Id, Msg, #state{targets = Targets} = S0) ->
     Now = delayed_exchange_time:now(),
@@ -195,7 +207,12 @@ send({QName, _} = Target, Id, Msg, #state{targets = Targets} = S0) ->
             send(Target, Id, Msg, S0#state{targets = Targets#{QName => #target{sender = Sender, heard = Now}}})
     end.
 
-sent(QName, {Answer, Ids}, #state{targets = Targets0} = S) ->
+sent(QName, {Answer, Ids}, #state{exchange = XName, targets = Targets0} = S) ->
+    case Answer of
+        taken -> delayed_exchange_stats:delivered(XName, QName, length(Ids));
+        refused -> ok
+    end,
+
     Targets = case Targets0 of
                   #{QName := #target{out = Out} = T} ->
                       Targets0#{QName := T#target{out = Out - length(Ids), heard = delayed_exchange_time:now(),
@@ -220,6 +237,9 @@ answered(QName, Answer, Id, #state{going = Going} = S) ->
     end.
 
 %% Queues that refused the message, because they are full or unavailable, get a retry. The others do not get it again.
+%% A message that `unroutable` refused is routed anew, because a queue may be bound by then.
+answered_by_all(Id, #going{is_routed = false, left = [_]} = G, S) ->
+    answered_by_all(Id, G#going{left = all}, S);
 answered_by_all(Id, #going{due = Due, size = Size, left = Left}, #state{queue = QName, bytes = Bytes} = S0) ->
     {Minute, Most, Last} = S0#state.late,
     Late = max(Most, delayed_exchange_time:now() - Due),

@@ -143,6 +143,22 @@ def test_a_headers_exchange_still_matches_a_property_that_is_a_string(broker, te
         assert delays(channel, "due", 1) == ["5000"]
 
 
+def test_a_property_reaches_an_ordinary_queue_unchanged(broker, team):
+    with broker.channel(vhost=team.name) as channel:
+        channel.queue_declare("plain", durable=True)
+        channel.queue_bind("plain", "amq.fanout")
+        channel.exchange_bind("later", "amq.fanout")
+
+        with team.client("amqp10") as publisher:
+            publisher.produce("amq.fanout", "k", BODY, {"application-property": {"x-delay": 2.75, "other": 2.75}})
+        assert delays(channel, "due", 1) == [-2]
+
+        # The management API, because pika cuts the fraction off a double.
+        request = {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}
+        [message] = broker.api("POST", f"queues/{team.name}/plain/get", request)
+        assert message["properties"]["headers"] == {"x-delay": 2.75, "other": 2.75}
+
+
 def test_a_property_delays_behind_another_exchange(broker, team):
     with broker.channel(vhost=team.name) as channel:
         channel.exchange_bind("later", "amq.fanout")
