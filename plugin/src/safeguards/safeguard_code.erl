@@ -16,7 +16,7 @@
                              {requires, pre_boot},
                              {enables, kernel_ready}]}).
 
--define(GUARDS, [quorum_votes, safeguard_cycles, safeguard_declarations, safeguard_limits, safeguard_messages,
+-define(GUARDS, [quorum_votes, safeguard_cycles, safeguard_declarations, safeguard_federation, safeguard_limits, safeguard_messages,
                  safeguard_priorities, safeguard_redeliveries, safeguard_registration, safeguard_replicas, safeguard_settlements,
                  safeguard_stomp, safeguard_supervisors, safeguard_timeouts, safeguard_timers, safeguard_transactions,
                  safeguard_values, temporary_queues_guard, temporary_queues_names, temporary_queues_stomp]).
