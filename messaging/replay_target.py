@@ -25,6 +25,7 @@ class Obstacle(Enum):
     """Why a selected letter stays. The text takes the name of the letter's queue."""
 
     NO_ORIGIN = "it names no queue that it came from"
+    NO_ROUTE = "its delayed exchange routes it to no queue: bind one, and repeat the replay"
     MISSING = "there is no queue {} any more"
     FULL = "queue {} refuses: it is full"
     UNAVAILABLE = "queue {} does not answer"

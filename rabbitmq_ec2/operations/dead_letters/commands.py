@@ -30,6 +30,7 @@ class Reason(StrEnum):
     EXPIRED = "expired"
     MAXLEN = "maxlen"
     DELIVERY_LIMIT = "delivery_limit"
+    NO_ROUTE = "no_route"
 
 
 dead_letter_commands = typer.Typer(no_args_is_help=True, help="List, inspect, replay or purge dead-lettered messages.")
@@ -41,7 +42,10 @@ Limit = Annotated[int | None, typer.Option(min=1, help="Maximum number of messag
 Force = Annotated[bool, typer.Option("--force", help="Also replay messages that can expire in their queue.")]
 Expect = Annotated[str, typer.Option(metavar="DIGEST", help="Delete only if the dry run printed this digest.")]
 Unroutable = Annotated[
-    bool, typer.Option("--unroutable", help=f"Use the {UNROUTABLE} queue: messages that {DEAD_LETTER} could not route.")
+    bool,
+    typer.Option(
+        "--unroutable", help=f"Use the {UNROUTABLE} queue: dead letters and delayed messages without a route."
+    ),
 ]
 
 

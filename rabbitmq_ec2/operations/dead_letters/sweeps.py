@@ -86,7 +86,8 @@ def _in_plugin(broker: Broker, request: Request) -> Outcome | None:
     outcome.notes = [] if request.apply else [PACED.format(queue) for queue in answer["paced"]]
     for group in answer["fates"]:
         target = group.get("target") or group["queue"]  # release 0.9 names none
-        if target != group["queue"] and (note := BYPASSED.format(group["queue"], target)) not in outcome.notes:
+        is_bypass = group["reason"] == "expired" and target != group["queue"]
+        if is_bypass and (note := BYPASSED.format(group["queue"], target)) not in outcome.notes:
             outcome.notes.append(note)
 
         if group["fate"] == "done":
