@@ -5,7 +5,8 @@
 %% The modules that work only together, and what is lost without them. Guards say that themselves (safeguard_code).
 features() ->
     [{[migration_inlet], "A migrated message shows another exchange than the one to which it was published."},
-     {[dead_letters_api, dead_letters_hold, dead_letters_message, dead_letters_retry, dead_letters_sweep, dead_letters_target],
+     {[dead_letters_api, dead_letters_fanout, dead_letters_hold, dead_letters_message, dead_letters_retry, dead_letters_sweep,
+       dead_letters_target],
       "Replayed dead letters have their exchange and routing key only in headers."},
      {[migration_shovel_drain, migration_shovels],
       "A migration's shovel can compete with returning consumers, and repeat messages while it is refused."},
