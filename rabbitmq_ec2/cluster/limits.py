@@ -5,7 +5,7 @@ applies in addition: RabbitMQ takes the smaller of two limits, and the operator'
 meant for administrators, but the parameters API also accepts them from a policymaker.
 
 An operator policy cannot set a dead-letter exchange (`rabbit_policies.erl`, 4.0 to 4.3). So dead-lettering is an
-ordinary policy with the lowest priority, which a team's policy can hide: see `hides_dead_lettering`.
+ordinary policy with the lowest priority, which the plugin applies below a team's: see inheritance.py.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ def shields() -> dict[str, Policy]:
 
 
 def hides_dead_lettering(name: str, policy: Policy) -> bool:
-    """Whether an ordinary policy makes its quorum queues drop messages at the delivery limit."""
+    """Whether an ordinary policy makes its quorum queues drop messages, on a node where they do not inherit."""
     definition = policy["definition"]
     return (
         name not in {**policies(), **shields()}

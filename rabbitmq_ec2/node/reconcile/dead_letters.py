@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from rabbitmq_ec2.cluster.broker import Broker, quoted
-from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.cluster.limits import (
     DEAD_LETTER,
     DISCARD,
@@ -11,7 +10,6 @@ from rabbitmq_ec2.cluster.limits import (
     FILTER,
     HOLDING_QUEUES,
     Policies,
-    hides_dead_lettering,
     policies,
 )
 from rabbitmq_ec2.node.reconcile.policies import missing_policies, set_policy
@@ -19,12 +17,11 @@ from rabbitmq_ec2.node.reconcile.run import Run
 
 
 class DeadLetters:
-    """Remembers between passes which virtual hosts are verified, and which policies it has warned about."""
+    """Remembers between passes which virtual hosts are verified."""
 
     def __init__(self) -> None:
         self._proven: set[str] = set()
         """Virtual hosts whose dead-letter exchanges are known to be correct."""
-        self._hiding: set[tuple[str, str]] = set()
 
     def forget(self, vhosts: set[str]) -> set[str]:
         """Have these virtual hosts verified again. Returns those of them that had been verified."""
@@ -47,17 +44,6 @@ class DeadLetters:
         # The policies come last: without a target, dead letters would stay in their queues and fill them.
         for name, policy in missing_policies(found, vhost, policies(keep=keep)):
             set_policy(broker, "policies", vhost, name, policy)
-
-    def warn(self, ordinary: Policies) -> None:
-        hiding = {(vhost, name) for (vhost, name), policy in ordinary.items() if hides_dead_lettering(name, policy)}
-        for vhost, name in sorted(hiding - self._hiding):
-            log.warning(
-                "virtual host %s: policy %s has no dead-letter-exchange: its quorum queues drop messages at the "
-                "delivery limit",
-                vhost,
-                name,
-            )
-        self._hiding = hiding
 
 
 def _declare_filter(broker: Broker, vhost: str) -> None:

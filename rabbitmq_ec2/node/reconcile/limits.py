@@ -48,7 +48,6 @@ class ReconcileLimits:
         leaving = self._dead_letters.forget(_enter(run, vhosts) - run.declared.virtual_hosts.keys())
         limits, no_limits = list_policies(run, "operator-policies", vhosts)
         ordinary, no_ordinary = list_policies(run, "policies", vhosts)
-        self._dead_letters.warn(ordinary)
         for vhost in vhosts:
             declared = run.declared.virtual_hosts.get(vhost)
             if vhost not in no_ordinary:

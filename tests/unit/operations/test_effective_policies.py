@@ -55,8 +55,9 @@ def our_cluster(*vhosts, caps=CAPS):
     return export
 
 
-def sides_of(source, target):
+def sides_of(source, target, *, inherits=True):
     apis = [DefinitionsApi(one) for one in (source, target)]
+    apis[1].lists["plugin-status"] = [{"inherits_dead_lettering": inherits}]
     return Sides(apis[0].side("source"), apis[1].side("target")), apis[1]
 
 
@@ -248,6 +249,22 @@ def test_migrate_compares_with_what_the_target_already_has(migrate):
     target = our_cluster("/")
     target["policies"].append(policy("theirs", "", 5, {"message-ttl": 7}))
     assert migrate(export_of(queues=[queue("q")]), target)[1] == {"queue q in /": "message-ttl unset -> 7"}
+
+
+@pytest.mark.parametrize(
+    ("inherits", "what"),
+    [
+        (True, 'dead-letter-exchange "own" -> "dead-letter.filter"'),
+        (False, 'dead-letter-exchange "own" -> unset, delivery-limit unset -> 20'),
+    ],
+)
+def test_migrate_says_where_letters_go_under_a_policy_of_the_target(inherits, what):
+    source = export_of(policies=[policy("own", "", 0, {"dead-letter-exchange": "own"})], queues=[queue("q")])
+    target = our_cluster("/")
+    target["policies"].append(policy("theirs", "", 5, {"queue-leader-locator": "balanced"}))
+
+    [change] = compare(sides_of(source, target, inherits=inherits)[0], migration_of()).changes
+    assert (change.what, change.drops) == (what, not inherits)
 
 
 def test_migrate_adds_no_dead_lettering_that_the_agent_cannot_set_up(migrate):

@@ -8,6 +8,7 @@ from itertools import product
 from typing import Any
 
 from rabbitmq_ec2.cluster import limits
+from rabbitmq_ec2.cluster.inheritance import with_inherited
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX
 from rabbitmq_ec2.operations.migrate.definitions.drops import LENGTHS, LIFETIMES, dropping_keys
 from rabbitmq_ec2.operations.migrate.definitions.policy_matching import (
@@ -56,7 +57,12 @@ class Change:
 
 
 class _Broker:
-    def __init__(self, regular: Sequence[Policy], operator: Sequence[Policy], series: Series) -> None:
+    def __init__(
+        self, regular: Sequence[Policy], operator: Sequence[Policy], series: Series, *, inherits: bool = False
+    ) -> None:
+        defaults = [policy for policy in regular if inherits and policy["name"] == limits.QUORUM_QUEUES]
+        self._inherited = {(policy["vhost"], QUORUM): policy["definition"] for policy in defaults}
+
         lasting = [policy for policy in regular if not policy["name"].startswith((PREFIX, *limits.OF_PLUGIN))]
         operator = [policy for policy in operator if not policy["name"].startswith(limits.OF_PLUGIN)]  # see _implied
         self.regular, self.operator = Matcher(lasting, series), Matcher(operator, series)
@@ -66,7 +72,8 @@ class _Broker:
         winners = [one.winners(item["vhost"], kind, item["name"]) or [_NONE] for one in (self.regular, self.operator)]
         found = []
         for regular, operator in product(*winners):
-            definition = relevant(merged(regular["definition"], operator["definition"]), kind)
+            own = with_inherited(item["name"], regular["definition"], self._inherited.get((item["vhost"], kind), {}))
+            definition = relevant(merged(own, operator["definition"]), kind)
             definition |= _of_arguments(definition, item["arguments"], kind)
             definition |= _implied(definition, item["arguments"], kind, regular, operator["name"])
             if definition not in found:
@@ -75,14 +82,20 @@ class _Broker:
 
 
 def policy_changes(
-    source: Definitions, regular: Sequence[Policy], operator: Sequence[Policy], kinds: Mapping[tuple[str, str], str]
+    source: Definitions,
+    regular: Sequence[Policy],
+    operator: Sequence[Policy],
+    kinds: Mapping[tuple[str, str], str],
+    *,
+    inherits: bool = False,
 ) -> list[Change]:
     """Compare the source with a target that has these policies, including the cluster's own.
 
     `kinds` has the target's type for each queue whose type changes, by virtual host and name.
+    `inherits` says whether its queues keep the cluster's dead-lettering under a policy that names no exchange.
     """
     old = _Broker(source["policies"], operator_policies_of(source), series_of(source))
-    new = _Broker(regular, operator, NEWEST)
+    new = _Broker(regular, operator, NEWEST, inherits=inherits)
     defaults = _defaults(regular, operator)
     found: dict[Change, list[str]] = defaultdict(list)
     for noun, item, kind in _resources(source):
@@ -205,7 +218,7 @@ def _difference(
     def shown(value: Any) -> str:
         return "unset" if value is None else json.dumps(value, ensure_ascii=False)
 
-    has_dead_lettering = "dead-letter-exchange" in {*after, *defaults}
+    has_dead_lettering = "dead-letter-exchange" in after
     dropping = set(dropping_keys(before, after, kind, has_dead_lettering=has_dead_lettering))
 
     changed = {key for key in {*before, *after} if after.get(key) != before.get(key)}

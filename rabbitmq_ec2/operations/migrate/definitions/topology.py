@@ -15,6 +15,7 @@ from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.cluster.errors import Rejected, ServerError
+from rabbitmq_ec2.cluster.inheritance import is_inherited
 from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import POLICY as LIFTED_LIMIT
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Sides
 from rabbitmq_ec2.operations.migrate.definitions import granted
@@ -160,7 +161,8 @@ def compare(sides: Sides, migration: Migration | None = None, grant_again: Colle
     in_use = occupied(source, target, sides.target.broker, listed)
     closed = {vhost.name for vhost in in_use}
 
-    changes = [change for change in _changes(source, target, [*policies, *added]) if change.vhost not in closed]
+    all_changes = _changes(source, target, [*policies, *added], inherits=is_inherited(sides.target.broker))
+    changes = [change for change in all_changes if change.vhost not in closed]
     dropping = _unaccepted(changes, migration.accept_drops if migration else (), {item.key for item in there})
     stopped = {(change.vhost, "queue", name) for change in dropping for name in change.names}
 
@@ -280,7 +282,7 @@ def _agent_policies(source: Definitions, target: Definitions) -> list[Policy]:
 
 
 def _with_dead_lettering(policies: Sequence[Policy], of_target: Sequence[Policy]) -> list[Policy]:
-    """Without it, a copied policy would hide the target's, and its queues drop messages at the delivery limit."""
+    """For nodes that do not inherit it: on RabbitMQ 4.2, without safeguards, or after a return to release 0.12."""
     inherited = {
         policy["vhost"]: policy["definition"]
         for policy in of_target
@@ -294,7 +296,7 @@ def _with_dead_lettering(policies: Sequence[Policy], of_target: Sequence[Policy]
     ]
 
 
-def _changes(source: Definitions, target: Definitions, planned: Sequence[Policy]) -> list[Change]:
+def _changes(source: Definitions, target: Definitions, planned: Sequence[Policy], *, inherits: bool) -> list[Change]:
     regular = {(policy["vhost"], policy["name"]): policy for policy in (*planned, *target["policies"])}
     operator = operator_policies_of(target)
     if is_ours(target):  # the default virtual host shows the limits that a new one gets
@@ -306,7 +308,7 @@ def _changes(source: Definitions, target: Definitions, planned: Sequence[Policy]
         (one["vhost"], one["name"]): QUORUM for one in source["queues"] if is_copied(one) and kind_of(one) != STREAM
     }
     kinds |= {(one["vhost"], one["name"]): kind_of(one) for one in target["queues"]}
-    return policy_changes(source, list(regular.values()), operator, kinds)
+    return policy_changes(source, list(regular.values()), operator, kinds, inherits=inherits)
 
 
 def apply(broker: Broker, missing: Sequence[Item]) -> dict[Item, str]:
