@@ -9,6 +9,7 @@ from pika.exceptions import ChannelClosedByBroker, ConnectionClosedByBroker
 
 from messaging.pika_publisher import PikaPublisher
 from messaging.publishing import Fate, Outgoing
+from rabbitmq_ec2.cluster.backup.definitions import export
 from rabbitmq_ec2.cluster.limits import OF_PLUGIN
 from rabbitmq_ec2.lab.images.debian import DEBIAN
 from rabbitmq_ec2.lab.images.image import ensure_image
@@ -16,6 +17,8 @@ from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
 from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.node.reconcile.topology import Topology
+from rabbitmq_ec2.operations.backup.scope import Scope
+from rabbitmq_ec2.operations.backup.transfer import restore_definitions
 from rabbitmq_ec2.operations.draft_teams.validation import as_environment
 from rabbitmq_ec2.operations.status.teams import team_status
 from rabbitmq_ec2.settings.live_settings import declarations
@@ -236,6 +239,18 @@ def test_a_lower_limit_is_refused_until_streams_and_dropping_queues_are_shrunk(b
         assert [depth(channel, queue) for queue in queues] == [1000, 1000, 1100]
         eventually(lambda: MIB / 2 <= kept(channel, "history") <= MIB * 1.5)
     brokers.api("DELETE", "vhosts/lowered")
+
+
+def test_an_inspection_copy_keeps_the_higher_stream_limit_of_its_original(brokers):
+    deploy(brokers, "audit", queues={"max_length_bytes": 2**40, "max_stream_bytes": 2**40})
+    copy = Scope("audit", into="inspected").select(export(management(brokers))[1])
+    assert restore_definitions(management(brokers), copy | {"queues": [], "bindings": []}, ignore) == []
+
+    deploy(brokers, "audit")
+
+    assert brokers.api("GET", "operator-policies/inspected/streams")["definition"] == {"max-length-bytes": 2**40}
+    for vhost in ("audit", "inspected"):
+        brokers.api("DELETE", f"vhosts/{vhost}")
 
 
 # -- Delivery limits --

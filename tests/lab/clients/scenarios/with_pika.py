@@ -155,7 +155,7 @@ def priority_zero():
 
 @scenario
 def max_length():
-    """A queue with `x-max-length: 2` gets 10 messages"""
+    """A queue with `x-max-length: 2` and no dead-letter exchange gets 10 messages"""
     one = channel("short", **{"x-max-length": 2})
     send(one, "short", range(10))
     return "Keeps the newest" if take(one, "short")[-1] == "9" else "Keeps the oldest"
@@ -170,9 +170,13 @@ def drop_head():
 
 @scenario
 def reject_publish_dlx():
-    """A full queue has `x-overflow: reject-publish-dlx`"""
+    """A queue with a dead-letter exchange has `x-overflow: reject-publish-dlx`"""
     one, overflow = channel("overflow"), {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "overflow"}
-    channel("full", **{"x-max-length": 1, "x-overflow": "reject-publish-dlx"}, **overflow)
+    try:
+        channel("full", **{"x-max-length": 1, "x-overflow": "reject-publish-dlx"}, **overflow)
+    except ChannelClosedByBroker:
+        return "Refuses the declaration"
+
     assert send(one, "full", range(10))
     return "Nacks and dead-letters" if take(one, "overflow") else "Only nacks"
 
