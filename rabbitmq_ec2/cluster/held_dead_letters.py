@@ -140,15 +140,30 @@ def _exchanges(
     """
     own = {key[2:]: value for key, value in (queue.get("arguments") or {}).items() if key.startswith("x-")}
     regular, operator = (_definitions(queue["name"], policies[kind].values()) for kind in KINDS)
+    may_drop_head = any(_may_dead_letter_overflow(own, policy) for policy in regular)
     if inherits and (default := policies["policies"].get(QUORUM_QUEUES)):
         regular = [with_inherited(queue["name"], one, dict(default["definition"])) for one in regular]
 
-    found = set()
+    found: set[str | None] = {None} if may_drop_head else set()
     for policy in ({**one, **other} for one in regular for other in operator):
         settings, overflow = {**policy, **own}, {**own, **policy}.get("overflow")
         holds = (settings.get("dead-letter-strategy"), overflow) == ("at-least-once", "reject-publish")
         found.add(settings.get("dead-letter-exchange") if holds else None)
     return found
+
+
+def _may_dead_letter_overflow(arguments: Mapping[str, Any], policy: Mapping[str, Any]) -> bool:
+    """Whether the arguments make a queue drop its head, unless it is older than release 0.13, which no listing shows.
+
+    Compare plugin/src/compatibility/quorum_compat_maxlen.erl.
+    """
+    has_limit = "max-length" in arguments or "max-length-bytes" in arguments
+    has_exchange = arguments.get("dead-letter-exchange") not in (None, FILTER, DISCARD)
+
+    is_of_cluster = policy.get("dead-letter-exchange") in (FILTER, DISCARD)
+    strategy = arguments.get("dead-letter-strategy", None if is_of_cluster else policy.get("dead-letter-strategy"))
+    rejects = "reject-publish" in (arguments.get("overflow"), policy.get("overflow"))
+    return has_limit and has_exchange and strategy != "at-least-once" and not rejects
 
 
 def _definitions(queue: str, policies: Iterable[Policy]) -> list[Mapping[str, Any]]:

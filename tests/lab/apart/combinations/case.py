@@ -95,6 +95,8 @@ class Case:
         arguments = {key: value for key, value in settings.items() if key.startswith("x-")}
         if self.has("policy", "no", "operator"):
             arguments |= {f"x-{key}": value for key, value in _policy_keys(settings).items()}
+        if self.ever_has("dlx", "at-most-once"):  # or a full queue would drop its head, which is another feature
+            arguments.setdefault("x-overflow", "reject-publish")
         return self.admin.call(Queue.Declare(queue=self.queue, durable=True, arguments=arguments))
 
     def consumers(self):
