@@ -17,7 +17,7 @@ WRONG_USE, NO_ANSWER, INTERRUPTED = 2, 3, 130
 """Exit codes, beside those of the commands."""
 
 EPILOG = """\
-park, release, discard, replay, purge and move-tables change nothing without --yes.
+park, release, discard, replay, purge, move-tables and hand-over change nothing without --yes.
 They are safe to interrupt and rerun.
 
 exit codes:
@@ -109,7 +109,14 @@ def parser() -> argparse.ArgumentParser:
     replay = command(commands.replay, "republish dead letters to their source queues; start their consumers first")
     purge = command(commands.purge, "permanently delete dead-lettered messages")
     move = command(commands.move_tables, "move a service's PostgreSQL inbox and outbox into its own schema")
+    owner = command(commands.hand_over, "show the owner of an inbox and outbox, or give them to another")
 
+    owner.add_argument("--virtual-host", action="append", default=[], help="the new owner's virtual host; repeatable")
+    owner.add_argument("--service", action="append", default=[], help="its PostgreSQL outbox's name; repeatable")
+    owner.add_argument("--inbox-table", help="DynamoDB inbox table")
+    owner.add_argument(
+        "--force", action="store_true", help="also if events wait or relays run: they are the new owner's"
+    )
     move.add_argument("--database", help="the service's PostgreSQL URL; its search_path selects the new schema")
     move.add_argument("--from", dest="source", default="public", help="schema with the old tables (default public)")
     part = move.add_mutually_exclusive_group()
@@ -122,7 +129,7 @@ def parser() -> argparse.ArgumentParser:
     park.add_argument("--reason", default="by hand", help="reason to store with the events")
     discard.add_argument("--save", metavar="FILE", help="first write it to this new JSON file, with the body in Base64")
     discard.add_argument("--all", action="store_true", help="if several parked events have this ID, delete them all")
-    for each in (status, waiting, parked, park, release, discard):
+    for each in (status, waiting, parked, park, release, discard, owner):
         each.add_argument("--table", help="DynamoDB outbox table")
         each.add_argument("--shards", type=int, help="fail unless the outbox has this number of shards")
         each.add_argument("--endpoint", help="DynamoDB endpoint URL, for an emulator")
@@ -140,7 +147,7 @@ def parser() -> argparse.ArgumentParser:
         each.add_argument("--reason", default="", help="filter by text in the reason")
         each.add_argument("--id", default="", help="filter by message ID")
         each.add_argument("--limit", type=int, help="maximum number of messages, from the front of the queue")
-    for each in (park, release, discard, replay, purge, move):
+    for each in (park, release, discard, replay, purge, move, owner):
         mode = each.add_mutually_exclusive_group()
         mode.add_argument("--yes", action="store_true", help="apply the change")
         mode.add_argument("--dry-run", action="store_true", help="preview the change")

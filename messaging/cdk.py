@@ -81,7 +81,7 @@ class MessagingTables(Construct):
 
     def grant_relay(self, grantee: iam.IGrantable) -> None:
         """Publish the events of the outbox, share the work with other relays, park what cannot be routed."""
-        self.grant_repair(grantee)
+        self._grant_moves(grantee)
         grant_metrics(grantee)
 
     def grant_keep_records(self, grantee: iam.IGrantable) -> None:
@@ -90,7 +90,11 @@ class MessagingTables(Construct):
         grant_metrics(grantee)
 
     def grant_repair(self, grantee: iam.IGrantable) -> None:
-        """List parked events and release them: `python -m messaging`."""
+        """List parked events, release them, and hand the tables over: `python -m messaging`."""
+        self._grant_moves(grantee)
+        self._grant(grantee, self.inbox, "GetItem", "PutItem")
+
+    def _grant_moves(self, grantee: iam.IGrantable) -> None:
         moves = ("GetItem", "Query", "PutItem", "DeleteItem", "BatchWriteItem", "ConditionCheckItem")
         self._grant(grantee, self.outbox, *moves)
 

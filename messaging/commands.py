@@ -16,12 +16,16 @@ import pika
 from pika.exceptions import AMQPError
 
 from messaging import discarding, schema
+from messaging import hand_over as handing
 from messaging.database import Database, client_config
 from messaging.dead_letter import DeadLetter, described
 from messaging.endpoints import connection_parameters, split_urls, urls_problem
 from messaging.errors import ConfigurationError, UnavailableError
+from messaging.inbox import inbox_owner
 from messaging.leases import PRESENCE_EXPIRES_AFTER
 from messaging.outbox import Outbox
+from messaging.ownership import OwnerRecord, Trait
+from messaging.ownership import described as owner_in_words
 from messaging.parking import Parking, events
 from messaging.secret import BrokerSecret
 from messaging.store import Store
@@ -184,6 +188,61 @@ def move_tables(given: Any) -> int:
     return DONE
 
 
+def hand_over(given: Any) -> int:
+    """Show or change whose the tables are."""
+    wanted = {Trait.SERVICE: given.service, Trait.VIRTUAL_HOST: given.virtual_host}
+    if "" in (*given.service, *given.virtual_host):
+        raise UsageError("--service and --virtual-host cannot be empty")
+    if given.yes and not any(wanted.values()):
+        raise UsageError("hand-over --yes requires the new owner: pass --virtual-host, or on PostgreSQL --service")
+
+    outbox = _outbox(given)
+    transfers = handing.plan(_owner_records(given, outbox), wanted)
+    risks = [] if given.force else handing.risks(outbox, transfers, relays=_relays(outbox))
+    is_done = given.yes and not risks
+    if is_done:
+        handing.apply(transfers)
+
+    _print_transfers(given, transfers, is_done=is_done)
+    if risks:
+        remedy = "Let the old owner publish its events, and stop it. If they are the new owner's own, add --force."
+        print(f"error: nothing was changed: {'; '.join(risks)}\n  remedy: {remedy}", file=sys.stderr)
+        return ATTENTION
+    if not given.yes and any(wanted.values()):
+        _say_dry_run()
+    return DONE
+
+
+def _owner_records(given: Any, outbox: Store) -> list[OwnerRecord]:
+    if not isinstance(outbox, Outbox):
+        return outbox.owner_records()
+
+    if given.service:
+        raise UsageError("--service is for PostgreSQL: DynamoDB tables belong to a virtual host")
+    # The environment's inbox may not belong to an outbox that an option names.
+    inbox = given.inbox_table or ("" if given.table else _configured_table("inbox"))
+    if not inbox:
+        raise UsageError("no inbox specified: pass --inbox-table, or set MESSAGING_INBOX_TABLE and omit --table")
+    return [*outbox.owner_records(), inbox_owner(outbox.database, inbox)]
+
+
+def _print_transfers(given: Any, transfers: Sequence[handing.Transfer], *, is_done: bool) -> None:
+    if given.json:
+        rows = [
+            {"tables": each.record.tables, "by": each.record.trait, "before": each.before, "after": each.after}
+            for each in transfers
+        ]
+        print(json.dumps({"done": is_done, "owners": rows}, indent=2))
+        return
+
+    for each in transfers:
+        trait = each.record.trait
+        owner = owner_in_words(trait, each.before) if each.before else f"no {trait.replace('-', ' ')} yet"
+        if each.after != each.before:
+            owner = f"{'now' if is_done else 'would be'} {owner_in_words(trait, each.after)} (before: {owner})"
+        print(printable(f"owner of {each.record.tables}: {owner}"))
+
+
 def _act(given: Any, act: Act, done: str, **options: Any) -> int:
     outcome = _sweep(given, act, dry_run=not given.yes, **options)
     count = outcome.counts.total()
@@ -264,8 +323,12 @@ def _print_events(rows: Sequence[Item]) -> None:
 
 
 def _table_name(given: Any) -> str:
+    return str(given.table or _configured_table("outbox"))
+
+
+def _configured_table(kind: str) -> str:
     prefix = os.environ.get("MESSAGING_TABLE_PREFIX")
-    return str(given.table or os.environ.get("MESSAGING_OUTBOX_TABLE") or (f"{prefix}-outbox" if prefix else ""))
+    return os.environ.get(f"MESSAGING_{kind.upper()}_TABLE") or (f"{prefix}-{kind}" if prefix else "")
 
 
 def _database_url(given: Any) -> str:

@@ -219,6 +219,7 @@ class Session:
         self._worker = worker
         self._pool = pool
         self._stop = stop
+        self._virtual_host = parameters.virtual_host
         self._cancelled = False
         self._consumer = ""
         self._window = Window(pool.size)
@@ -367,4 +368,5 @@ class Session:
             routing_key=text(method.routing_key),
             redelivered=method.redelivered,
             properties={name: getattr(properties, name) for name in COPIED},
+            virtual_host=self._virtual_host,
         )

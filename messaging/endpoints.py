@@ -62,6 +62,11 @@ def endpoints_of(urls: Sequence[str] | Endpoints) -> Endpoints:
     return urls if isinstance(urls, Endpoints) else Urls(urls)
 
 
+def virtual_hosts_of(endpoints: Endpoints) -> frozenset[str]:
+    """Usually one. It connects to nothing."""
+    return frozenset(parameters.virtual_host for parameters in endpoints.parameters("messaging", seconds=1))
+
+
 def split_urls(text: str) -> list[str]:
     """Comma-separated URLs. A query can contain commas too, as in `?ssl_options={'cafile':...,'ciphers':...}`."""
     urls: list[str] = []

@@ -78,6 +78,10 @@ class OutboxMismatchError(UnavailableError):
     """The outbox was set up with another number of shards or in another schema: no relay would find its events."""
 
 
+class OwnershipError(OutboxMismatchError):
+    """The inbox or outbox belongs to another service. Nothing was written, published or acknowledged."""
+
+
 class ConfigurationError(MessagingError):
     """A service that cannot start as it is configured. `problems` lists everything that is wrong."""
 

@@ -16,6 +16,7 @@ from messaging.database import Database, TransactionCancelledError
 from messaging.errors import ConditionFailedError, IdReusedError, UnavailableError
 from messaging.message import Message, content_digest
 from messaging.outbox import Outbox
+from messaging.ownership import DynamoDBOwner, Trait
 from messaging.retries import is_inconclusive
 from messaging.transaction import Transaction
 from messaging.writes import put
@@ -60,11 +61,17 @@ class Inbox:
         self.consumer = consumer
         self._database = database
         self._table = schema.inbox_table(table)
+        self._owner = inbox_owner(database, table)
         self._outbox = outbox
         self._keep = int(keep.total_seconds())
         self._check_first = check_first
         self._reruns = reruns
         self._now = now
+
+    def open(self, *virtual_hosts: str) -> None:
+        """Make sure that both tables belong to these virtual hosts. Raises OwnershipError or UnavailableError."""
+        self._outbox.open(*virtual_hosts)
+        self._owner.claim(virtual_hosts)
 
     def process(self, message: Message, handler: Handler) -> Outcome:
         """Let a message take effect, unless it has before.
@@ -72,9 +79,11 @@ class Inbox:
         When this returns, the effect and the outgoing events are in the database, once: acknowledge. When it raises,
         nothing was written, except after OutcomeUnknownError; then process it again to find out. Raises what the
         handler raises, IdReusedError, ConditionFailedError (a business condition, also after re-runs),
-        LimitExceededError, EventIdTakenError, OutcomeUnknownError or UnavailableError.
+        LimitExceededError, EventIdTakenError, OwnershipError, OutcomeUnknownError or UnavailableError.
         """
         try:
+            if message.virtual_host:
+                self.open(message.virtual_host)
             return self._process(message, handler)
         except Exception as error:
             if is_inconclusive(error):
@@ -139,6 +148,11 @@ class Inbox:
         if record:
             check_same(message, record.get("digest", b""), record["processed_at"])
         return record is not None
+
+
+def inbox_owner(database: Database, table: str) -> DynamoDBOwner:
+    """Its key is that of no message, because no consumer's name is empty."""
+    return DynamoDBOwner(database, schema.inbox_table(table), {"id": schema.inbox_id("", Trait.VIRTUAL_HOST.record)})
 
 
 def check_consumer(consumer: str, keep: timedelta) -> None:

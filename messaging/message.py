@@ -36,6 +36,7 @@ class Message:
     `digest`: of type and body, if the producer gave the id. All copies have the same.
     `properties`: the AMQP properties as received, such as `correlation_id` and `reply_to`.
     `compare_content`: whether different content under a known id raises IdReusedError.
+    `virtual_host`: where a `Consumer` received it. An inbox refuses it if that is not its owner's.
     """
 
     id: str
@@ -51,6 +52,7 @@ class Message:
     digest: bytes = b""
     properties: Mapping[str, Any] = field(default_factory=dict)
     compare_content: bool = True
+    virtual_host: str = field(default="", compare=False)
 
     def json(self) -> Any:
         """The body, parsed. Raises ValueError when it is not JSON."""

@@ -21,6 +21,7 @@ from messaging.errors import (
     UnavailableError,
 )
 from messaging.message import Event
+from messaging.ownership import DynamoDBOwner, OwnerRecord, Trait, configured_virtual_hosts
 from messaging.retries import CANCELLED_FOR_NOW
 from messaging.store import FIRST, LAST, Stored
 from messaging.transaction import Transaction
@@ -42,6 +43,8 @@ class Outbox:
     `shards` can never be changed: 8 carry about 2,000 events a second.
     `idle_seconds`: when there have been no events for minutes, a relay looks this often, because each look costs money.
     An event of another process can wait for so long. Above 10 it changes nothing, unless the leases are longer.
+    `virtual_host`: the service's, which must own the table. By default that of a `Relay` or `Consumer` that uses this
+    object, or else of MESSAGING_AMQP_SECRET or MESSAGING_AMQP_URL. Without any, or if it is empty, nothing is checked.
     """
 
     def __init__(
@@ -53,6 +56,7 @@ class Outbox:
         idle_seconds: float = 10,
         keep_sequences: timedelta = KEEP_SEQUENCES,
         now: Callable[[], float] = time.time,
+        virtual_host: str | None = None,
     ) -> None:
         schema.check_shards(shards)
         self.name = table
@@ -61,14 +65,29 @@ class Outbox:
         self.idle_seconds = idle_seconds
         self.database = database
         self.relays: list[Callable[..., None]] = []
+        self.virtual_hosts = {virtual_host} if virtual_host else set()
+        self._asks_environment = virtual_host is None
+        self._owner = DynamoDBOwner(database, self.table, {"pk": schema.CONTROL, "sk": Trait.VIRTUAL_HOST.record})
         self._keep_sequences = keep_sequences
         self._now = now
         self._opened = False
 
-    def open(self) -> None:
-        """Make sure that all users of the table have the same number of shards. Raises OutboxMismatchError."""
-        if self._opened:
-            return
+    def owner_records(self) -> list[OwnerRecord]:
+        """See `Store`."""
+        return [self._owner]
+
+    def open(self, *virtual_hosts: str) -> None:
+        """See `Store`."""
+        is_unknown = not (virtual_hosts or self.virtual_hosts)
+        if is_unknown and self._asks_environment:
+            self.virtual_hosts.update(configured_virtual_hosts())
+        self._asks_environment = False
+
+        self._owner.claim(self.virtual_hosts.union(virtual_hosts))
+        if not self._opened:
+            self._register_shards()
+
+    def _register_shards(self) -> None:
         key = {"pk": schema.CONTROL, "sk": "outbox"}
         record = self.database.get(self.table, key)
         if record is None:
@@ -87,8 +106,8 @@ class Outbox:
         A relay that runs on this same `Outbox` publishes at once those events whose shards it looks after.
 
         Raises ConditionFailedError, LimitExceededError, EventIdTakenError, TransactionCancelledError,
-        OutcomeUnknownError or UnavailableError. After OutcomeUnknownError nobody can tell whether it was committed;
-        for requests that may come again use `Inbox.process` with their id.
+        OwnershipError, OutcomeUnknownError or UnavailableError. After OutcomeUnknownError nobody can tell whether it
+        was committed; for requests that may come again use `Inbox.process` with their id.
         """
         for attempt in range(RENUMBERINGS):
             try:

@@ -9,7 +9,7 @@ import pika
 from pika.exceptions import ChannelClosedByBroker, ConnectionClosedByBroker
 
 from messaging.endpoints import MAX_BODY_BYTES as MAX_BODY_BYTES
-from messaging.endpoints import Endpoints, endpoints_of
+from messaging.endpoints import Endpoints, endpoints_of, virtual_hosts_of
 from messaging.endpoints import connection_parameters as connection_parameters
 from messaging.properties import encoding_problem
 from messaging.publishing import Fate, Outgoing, Receipt
@@ -250,11 +250,21 @@ class PikaPublisher:
         self._lock = threading.Lock()
         self._link: Link | None = None
         self._next = 0
+        self._virtual_hosts: dict[int, frozenset[str]] = {}
+        """By generation, because parsing an amqps URL loads CA certificates."""
 
     @property
     def limit_seconds(self) -> float:
         """See `Publisher.limit_seconds`."""
         return self._confirm_seconds
+
+    @property
+    def virtual_hosts(self) -> frozenset[str]:
+        """Where it publishes."""
+        generation = self._endpoints.generation
+        if generation not in self._virtual_hosts:
+            self._virtual_hosts[generation] = virtual_hosts_of(self._endpoints)
+        return self._virtual_hosts[generation]
 
     def publish(self, messages: Sequence[Outgoing]) -> list[Receipt]:
         """See `Publisher.publish`."""

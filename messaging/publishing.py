@@ -90,6 +90,7 @@ class Publisher(Protocol):
     """Publishes with confirms and the mandatory flag.
 
     If its class has `connection_problem`, as `PikaPublisher` does, an idle relay uses that for its health check.
+    If it has `virtual_hosts`, a relay refuses an outbox that belongs to another virtual host.
     """
 
     @property

@@ -101,6 +101,7 @@ class Relay:
             )
         self._outbox = outbox
         self._publisher = publisher
+        outbox.virtual_hosts.update(self._virtual_hosts())
         self._leases = leases
         self._policy = policy
         self._metrics = metrics or LoggedMetrics()
@@ -210,7 +211,7 @@ class Relay:
         Raises UnavailableError when DynamoDB or the broker could not do it. The next sweep begins with the shards that
         had no turn.
         """
-        self._outbox.open()
+        self._outbox.open(*self._virtual_hosts())
         self._forget_old_trouble()
         self._leases.renew_if_due()
         held = self._leases.held()
@@ -232,6 +233,11 @@ class Relay:
         with self._lock:
             self._wanted |= more
         return bool(more)
+
+    def _virtual_hosts(self) -> frozenset[str]:
+        """Asked at each sweep, because a secret's new value can name another one."""
+        publisher: Any = self._publisher
+        return publisher.virtual_hosts if hasattr(type(publisher), "virtual_hosts") else frozenset()
 
     def _sweep_shard(self, shard: int) -> bool:
         self._last = shard

@@ -8,6 +8,7 @@ Outbox, partition key `pk` and sort key `sk`:
 | parked/SHARD | the same | an event that the broker routes nowhere, or one that waits behind it |
 | sequence/KEY | sequence | the last sequence number of a key |
 | control | outbox | the number of shards |
+| control | owner/virtual-host | whose the table is; the inbox has that under the `id` #owner/virtual-host |
 | control | lease/SHARD | which relay works on a shard |
 | control | relay/OWNER | a relay that is alive |
 """

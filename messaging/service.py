@@ -20,7 +20,7 @@ from messaging.consumer import Consumer
 from messaging.database import Database, client_config
 from messaging.delayed_retries import DelayedRetries
 from messaging.endpoints import Endpoints, Urls
-from messaging.errors import ConfigurationError
+from messaging.errors import ConfigurationError, OwnershipError
 from messaging.health import HealthServer
 from messaging.inbox import Inbox
 from messaging.leases import Leases
@@ -30,6 +30,7 @@ from messaging.outbox import Outbox
 from messaging.payloads import AnyHandler, typed
 from messaging.pika_publisher import PikaPublisher
 from messaging.relay import Relay, RelayPolicy
+from messaging.retries import OUTAGE_PAUSE_SECONDS
 from messaging.secret import BrokerSecret
 from messaging.settings import CommonSettings, Settings
 from messaging.store import Store
@@ -111,6 +112,7 @@ class CommonService(ABC):
             raise ConfigurationError(problems)
 
         self._stop = threading.Event()
+        self._refusal: OwnershipError | None = None
         threads = sum(each.concurrency or self._settings.concurrency for each in subscriptions.values())
         self.outbox = self._open(session, threads)
         if metrics is None and self._settings.metrics != "log":
@@ -134,6 +136,10 @@ class CommonService(ABC):
     def _inbox(self, consumer: str, keep: timedelta) -> Any:
         """The inbox of a consumer: its `process` takes a message and `handler`."""
 
+    def _claim_tables(self) -> None:
+        """Raises OwnershipError or UnavailableError."""
+        self.outbox.open()
+
     def stop(self) -> None:
         """Let `run` return, as SIGTERM does. From any thread."""
         self._stop.set()
@@ -142,7 +148,8 @@ class CommonService(ABC):
         """Work until SIGTERM, SIGINT or `stop`, then return within `grace_seconds`: the process ends with code 0.
 
         Messages in work are finished by then, or come again. In another thread than the main one it leaves signals to
-        the application. Raises ConfigurationError when the health port is taken.
+        the application. Raises ConfigurationError when the health port is taken, and OwnershipError when the tables
+        are another service's.
         """
         if _running_loop():
             raise RuntimeError("`run` would block the event loop: use `await service.serve()`")
@@ -179,6 +186,36 @@ class CommonService(ABC):
         return {"relay": self.relay.stalled_seconds, **consumers}
 
     def _work(self) -> None:
+        has_asked = threading.Event()
+        _started(partial(self._check_owner, has_asked))
+        while not (has_asked.is_set() or self._stop.is_set()):
+            time.sleep(TICK_SECONDS)
+
+        if not self._refusal:
+            self._run_parts()
+        if self._refusal:
+            raise self._refusal
+
+    def _check_owner(self, has_asked: threading.Event) -> None:
+        """Stops the service if the tables are another's.
+
+        The parts start after the first attempt, so that they report a database outage. They check the owner too.
+        """
+        while not self._stop.is_set():
+            try:
+                self._claim_tables()
+            except OwnershipError as refusal:
+                self._refusal = refusal
+                self.stop()
+            except Exception as error:
+                log.warning("the tables' owner is not checked yet: %s", error)
+                has_asked.set()
+                self._stop.wait(OUTAGE_PAUSE_SECONDS)
+            else:
+                has_asked.set()
+                return
+
+    def _run_parts(self) -> None:
         log.info("service started; queues: %s", ", ".join(self.consumers) or "none")
         relays_stop = threading.Event()
         relay = _started(partial(self.relay.run, relays_stop))
@@ -243,6 +280,7 @@ class Service(CommonService):
         metrics: Metrics | None = None,
     ) -> None:
         self._client = client
+        self._inboxes: list[Inbox] = []
         needs_aws = client is None
         super().__init__(
             handlers, settings or Settings.from_environment, metrics, transaction=Transaction, needs_aws=needs_aws
@@ -254,7 +292,14 @@ class Service(CommonService):
         return Outbox(database, settings.outbox_table, shards=settings.shards, idle_seconds=settings.idle_seconds)
 
     def _inbox(self, consumer: str, keep: timedelta) -> Inbox:
-        return Inbox(self.outbox.database, self._settings.inbox_table, consumer=consumer, outbox=self.outbox, keep=keep)
+        table = self._settings.inbox_table
+        self._inboxes.append(Inbox(self.outbox.database, table, consumer=consumer, outbox=self.outbox, keep=keep))
+        return self._inboxes[-1]
+
+    def _claim_tables(self) -> None:
+        super()._claim_tables()
+        for inbox in self._inboxes:  # a mere relay has none, and no permission for that table
+            inbox.open(*self.outbox.virtual_hosts)
 
 
 def _endpoints(settings: CommonSettings) -> Endpoints:

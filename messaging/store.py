@@ -8,6 +8,8 @@ explains both places.
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
+from messaging.ownership import OwnerRecord
+
 Stored = dict[str, Any]
 
 FIRST, LAST = "!", "~"
@@ -41,8 +43,20 @@ class Store(Protocol):
         """`Relay.nudge` of those that run on this object: to be called after a commit with its events' shards."""
         ...
 
-    def open(self) -> None:
-        """Make sure that all users of the outbox have the same number of shards. Raises OutboxMismatchError."""
+    @property
+    def virtual_hosts(self) -> set[str]:
+        """Those in which this object's events are to be published, as far as it knows. A `Relay` adds its own."""
+        ...
+
+    def owner_records(self) -> list[OwnerRecord]:
+        """Whose it is."""
+        ...
+
+    def open(self, *virtual_hosts: str) -> None:
+        """Make sure that it has this number of shards, and belongs to this service, also in these virtual hosts.
+
+        Raises OutboxMismatchError, or its subclass OwnershipError.
+        """
         ...
 
     def read(

@@ -113,7 +113,9 @@ class Inbox:
         raises, IdReusedError, EventIdTakenError, TransactionError, OutcomeUnknownError or UnavailableError; an
         InconclusiveError if the library's own statements succeeded and the server refused one of the handler's.
         """
-        self._outbox.open()
+        virtual_hosts = [message.virtual_host] if message.virtual_host else []
+        self._outbox.open(*virtual_hosts)
+
         unknown = False
         reruns = 0
         problem: Exception | None = None

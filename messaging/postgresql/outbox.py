@@ -8,7 +8,7 @@ draws the lower number may commit later.)
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -26,7 +26,6 @@ from sqlalchemy import (
     delete,
     func,
     literal,
-    literal_column,
     select,
     tuple_,
     update,
@@ -39,8 +38,10 @@ from messaging import schema
 from messaging.errors import EventIdTakenError, OutboxMismatchError, UnavailableError
 from messaging.message import Event
 from messaging.outbox import KEEP_SEQUENCES, event_item
+from messaging.ownership import OwnerRecord, Trait
 from messaging.postgresql.engine import Isolation, short, watch_errors
-from messaging.postgresql.schemas import SERVICE, is_translated, left_behind, left_behind_error, visible_schema
+from messaging.postgresql.ownership import IS_COMMITTED, PostgreSQLOwner, claim, is_first_to_register
+from messaging.postgresql.schemas import SANDBOX, SERVICE, is_translated, left_behind, left_behind_error, visible_schema
 from messaging.postgresql.sessions import SETTINGS, original_settings, write_in
 from messaging.postgresql.tables import CONTROL, EVENTS, INBOX, SEQUENCES, expires_on
 from messaging.store import FIRST, LAST, Stored
@@ -58,7 +59,6 @@ CLEANING_SECONDS = 60
 PAGE_BYTES = 4 * 1024 * 1024
 """A page of events ends with the one that reaches this size, so that a relay's memory does not depend on them."""
 
-_REGISTERING = 0x6D657374  # first key of an advisory lock
 _ADD_EVENTS = insert(EVENTS).on_conflict_do_nothing().returning(*SETTINGS)
 _NEW = insert(SEQUENCES)
 _TAKE_NUMBERS = _NEW.on_conflict_do_update(
@@ -85,7 +85,7 @@ class Outbox:
     """The outbox in an engine's database, and as such a `Store`. The tables must exist: `create_tables`.
 
     `name` tells it from the outboxes of all other services: the ids of events are derived from it. It may never change.
-    `shards` can never be changed either.
+    Every process of the service must use it, because the tables refuse another. `shards` can never be changed either.
     """
 
     idle_seconds = 0.0
@@ -109,36 +109,56 @@ class Outbox:
         self.name = name
         self.shards = shards
         self.relays: list[Callable[..., None]] = []
+        self.virtual_hosts: set[str] = set()
         self.now = now
         self.clock = clock
         self._next_cleaning = clock()
         self._opened = False
+        self._admitted: set[str] = set()
+        """Virtual hosts that are known to own the tables."""
 
-    def open(self) -> None:
-        """Make sure that all users of the tables have the same number of shards. Raises OutboxMismatchError."""
-        if not self._opened:
+    def owner_records(self) -> list[OwnerRecord]:
+        """See `Store`."""
+        return [PostgreSQLOwner(self.connection, trait) for trait in Trait]
+
+    def open(self, *virtual_hosts: str) -> None:
+        """See `Store`."""
+        wanted = self.virtual_hosts.union(virtual_hosts)
+        if not self._is_open_for(wanted):
             with self.connection() as connection:
-                self._opened = self._open(connection)
+                self._open(connection, wanted)
 
-    def _open(self, connection: Connection) -> bool:
-        """Whether the number is registered. Uses the caller's connection: the pool may have no second one."""
-        committed = func.age(literal_column("xmin")) > 0  # this transaction's own row may still be rolled back
-        registered = select(CONTROL.c.shards, committed).where(CONTROL.c.name == "outbox")
-        found = connection.execute(registered).first()
-        if found is None:
-            self._check_schema(connection)
-            # The advisory lock saves waiting for an open transaction that is registering the same number.
-            free = func.pg_try_advisory_xact_lock(_REGISTERING, self.shards)
-            row = select(literal("outbox"), literal(self.shards), literal(SERVICE + self.name)).where(free)
-            connection.execute(insert(CONTROL).from_select(["name", "shards", "owner"], row).on_conflict_do_nothing())
-            found = connection.execute(registered).first()
+    def _is_open_for(self, virtual_hosts: set[str]) -> bool:
+        return self._opened and virtual_hosts <= self._admitted
+
+    def _open(self, connection: Connection, virtual_hosts: Collection[str]) -> None:
+        """Uses the caller's connection: the pool may have no second one. Only what is committed is remembered."""
+        found = self._register_shards(connection)
+        is_sandbox = found is not None and found.owner == SANDBOX
+        is_named = is_sandbox or claim(connection, Trait.SERVICE, [self.name])
+
         if found and found.shards != self.shards:
             raise OutboxMismatchError(
                 f"the outbox has {found.shards} shards, this process wants {self.shards}: "
                 "use the same number everywhere"
             )
-        self._opened = bool(found and found[1])
-        return found is not None
+
+        if claim(connection, Trait.VIRTUAL_HOST, virtual_hosts):
+            self._admitted.update(virtual_hosts)
+        self._opened = bool(found and found.is_committed and is_named)
+
+    def _register_shards(self, connection: Connection) -> Row[Any] | None:
+        """The row that has their number. None while another process of this service is registering it."""
+        columns = select(CONTROL.c.shards, CONTROL.c.owner, IS_COMMITTED.label("is_committed"))
+        registered = columns.where(CONTROL.c.name == "outbox")
+        if found := connection.execute(registered).first():
+            return found
+
+        self._check_schema(connection)
+        is_first = is_first_to_register(f"{self.shards} {self.name}")
+        row = select(literal("outbox"), literal(self.shards), literal(SERVICE + self.name)).where(is_first)
+        connection.execute(insert(CONTROL).from_select(["name", "shards", "owner"], row).on_conflict_do_nothing())
+        return connection.execute(registered).first()
 
     def _check_schema(self, connection: Connection) -> None:
         """Before the first use of these tables, which Alembic may have created."""
@@ -167,8 +187,8 @@ class Outbox:
 
     def _insert(self, named: Sequence[Event], connection: Connection) -> tuple[str, ...]:
         """Returns the role and search_path under which the events were written."""
-        if not self._opened:
-            self._open(connection)
+        if not self._is_open_for(self.virtual_hosts):
+            self._open(connection, self.virtual_hosts)
         numbers = self._numbers(connection, Counter(event.key for event in named if event.key is not None))
         rows = []
         for event in named:

@@ -12,6 +12,8 @@ from messaging.errors import OutboxMismatchError
 
 SERVICE = "service:"
 """Prefix of `owner`."""
+SANDBOX = "sandbox"
+"""The `owner` of tables that only tests use."""
 
 _DEFAULT_SCHEMAS = text("""
     SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace

@@ -21,11 +21,12 @@ from sqlalchemy.orm import Session
 
 from messaging.postgresql import Inbox, Outbox, create_tables, metadata
 from messaging.postgresql.inbox import Sessions
+from messaging.postgresql.schemas import SANDBOX
 from messaging.postgresql.tables import CONTROL
 from messaging.testing.broker import FakeBroker
 from messaging.testing.sandbox import CommonSandbox
 
-MARK = "sandbox"
+MARK = SANDBOX
 """In the row with the number of shards, which a real service needs too. It says: these tables may be emptied."""
 
 SETTINGS = {

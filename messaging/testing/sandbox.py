@@ -232,8 +232,8 @@ class Sandbox(CommonSandbox):
         self._tables = FakeDynamoDB([inbox_table("inbox"), outbox_table("outbox"), *tables])
         self.client = FaultyClient(self._tables)
         self.database = self._database(self._points.watch("dynamodb", self.client))
-        self.outbox = Outbox(self.database, "outbox", shards=shards, now=self.clock)
-        self._relayed = Outbox(self._database(self.client), "outbox", shards=shards, now=self.clock)
+        self.outbox = Outbox(self.database, "outbox", shards=shards, now=self.clock, virtual_host="")
+        self._relayed = Outbox(self._database(self.client), "outbox", shards=shards, now=self.clock, virtual_host="")
 
     def put(self, table: Table, item: Item) -> None:
         """Write an item that is there before the test begins."""

@@ -100,7 +100,8 @@ def test_each_purpose_is_granted_what_the_library_calls_for_it_and_nothing_else(
     assert allowed(consume) == {"Outbox": read_write, "Inbox": read_write} | METRIC
     assert allowed(alone(lambda tables, role: tables.grant_keep_records(role))) == {"Records": read_write} | METRIC
     repair = alone(lambda tables, role: tables.grant_repair(role))
-    assert allowed(relay) == allowed(repair) | METRIC
+    assert allowed(relay) | {"Inbox": read_write} == allowed(repair) | METRIC
+    assert "Inbox" not in allowed(relay)
     bench = Bench()
     bench.inbox(check_first=True).process(a_message(), deposit)
     assert used(bench) == {name: actions for name, actions in allowed(consume).items() if name != "*"}

@@ -1,0 +1,129 @@
+"""Whose an inbox or outbox is. Any relay publishes any event, and any record hides a message, so services cannot share.
+
+A service is known by its virtual host, and on PostgreSQL also by the name of its outbox. Its broker's address and its
+login do not count, because a migration and a rotation change them. The first process that knows one of the two
+registers it, in a record of its own that releases before 0.13 ignore. Only `hand_over.py` changes a record.
+"""
+
+import logging
+import os
+import shlex
+from collections.abc import Collection
+from enum import StrEnum
+from typing import Protocol
+
+from messaging.database import Database
+from messaging.endpoints import Urls, split_urls, virtual_hosts_of
+from messaging.errors import ConfigurationError, OwnershipError
+from messaging.secret import BrokerSecret
+from messaging.writes import Item, Table, put
+
+log = logging.getLogger("messaging")
+
+
+class Trait(StrEnum):
+    """What identifies a service. Each value is also an option of `hand-over`."""
+
+    SERVICE = "service"
+    VIRTUAL_HOST = "virtual-host"
+
+    @property
+    def record(self) -> str:
+        """The name of the record that lists the owner's values."""
+        return f"owner/{self}"
+
+
+class OwnerRecord(Protocol):
+    """The values of one trait that may use some tables. Methods raise UnavailableError."""
+
+    @property
+    def trait(self) -> Trait:
+        """What its values are."""
+        ...
+
+    @property
+    def tables(self) -> str:
+        """In words."""
+        ...
+
+    def read(self) -> list[str]:
+        """Empty if nobody has registered yet."""
+        ...
+
+    def assign(self, values: Collection[str]) -> None:
+        """Replace the values."""
+        ...
+
+
+class DynamoDBOwner:
+    """The `OwnerRecord` of one table, which is the item with this key."""
+
+    trait = Trait.VIRTUAL_HOST
+
+    def __init__(self, database: Database, table: Table, key: Item) -> None:
+        self.tables = f"table {table.name}"
+        self._database = database
+        self._table = table
+        self._key = key
+        self._admitted: frozenset[str] = frozenset()
+
+    def read(self) -> list[str]:
+        """See `OwnerRecord`."""
+        item = self._database.get(self._table, self._key)
+        return list(item["virtual_hosts"]) if item else []
+
+    def assign(self, values: Collection[str]) -> None:
+        """See `OwnerRecord`."""
+        self._write(values, condition=None)
+
+    def claim(self, virtual_hosts: Collection[str]) -> None:
+        """Register them if the table has no owner. Raises OwnershipError if it has another."""
+        if self._admitted.issuperset(virtual_hosts):
+            return
+
+        owners = self.read()
+        if not owners:
+            is_first = self._write(virtual_hosts, condition=f"attribute_not_exists({self._table.key[0]})")
+            owners = list(virtual_hosts) if is_first else self.read()
+
+        remedy = "Give each service its own inbox and outbox tables"
+        require_owner(self.trait, virtual_hosts, owners, tables=self.tables, remedy=remedy)
+        self._admitted = frozenset(owners)
+
+    def _write(self, virtual_hosts: Collection[str], *, condition: str | None) -> bool:
+        item = {**self._key, "virtual_hosts": sorted(virtual_hosts)}
+        return self._database.write(put(self._table, item, condition=condition))
+
+
+def require_owner(trait: Trait, own: Collection[str], owners: Collection[str], *, tables: str, remedy: str) -> None:
+    """Raises OwnershipError unless all of this process's values are among the owner's."""
+    if set(own) <= set(owners):
+        return
+
+    options = " ".join(f"--{trait}={shlex.quote(value)}" for value in sorted(own))
+    raise OwnershipError(
+        f"the owner of {tables} is {described(trait, owners)}, but this process has {described(trait, own)}. Services "
+        f"that share tables publish each other's events and skip each other's messages. {remedy}. If the tables are "
+        f"this service's, run `python -m messaging hand-over {options}` with its environment variables "
+        "(docs/messaging.md#table-ownership)"
+    )
+
+
+def described(trait: Trait, values: Collection[str]) -> str:
+    """Such as `virtual host 'billing'`."""
+    return f"{trait.replace('-', ' ')} {' and '.join(map(repr, sorted(values)))}"
+
+
+def configured_virtual_hosts() -> frozenset[str]:
+    """Those of the broker that the environment variables name, for a process that does not connect to it."""
+    secret = os.environ.get("MESSAGING_AMQP_SECRET", "").strip()
+    urls = os.environ.get("MESSAGING_AMQP_URL", "").strip()
+    if not (secret or urls):
+        return frozenset()
+
+    try:
+        return virtual_hosts_of(BrokerSecret(secret) if secret else Urls(split_urls(urls)))
+    except (ConfigurationError, ValueError):
+        # A producer needs no access to the secret. The error is not logged, because the variable may hold a password.
+        log.warning("the outbox's owner is not checked: the broker's URL or secret is unusable; pass virtual_host=")
+        return frozenset()
