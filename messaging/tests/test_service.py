@@ -200,9 +200,11 @@ def test_credentials_may_come_beside_the_url() -> None:
 
 SERVICE = """
 import sys, time
-from messaging import Database, Service
+from messaging import Database, Inbox, Service
 
-Database.get = lambda *_: None  # or no message would get as far as the handler
+# Or no message would get as far as the handler.
+Database.get = lambda *_: None
+Inbox.open = lambda *_: None
 
 def handle(message, transaction):
     print("at work", flush=True)
