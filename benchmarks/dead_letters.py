@@ -52,9 +52,11 @@ def fill(tool: Tool, count: int) -> None:
 
 def measure(tool: Tool, act: Act, count: int) -> tuple[float, float]:
     """The command's seconds, and the queue's reductions per letter. Exits unless exactly that letter left."""
+    options = {"expect": tool(act, "wanted").selection} if act is Act.DELETE else {"force": tool.name == "library"}
+
     before = queue_work(tool)
     began = time.monotonic()
-    outcome = tool(act, "wanted", apply=True)
+    outcome = tool(act, "wanted", apply=True, **options)
     seconds = time.monotonic() - began
     work = queue_work(tool) - before
 

@@ -149,9 +149,9 @@ def replay(given: Any) -> int:
 
 
 def purge(given: Any) -> int:
-    """Delete dead letters, at most as many as somebody has seen and named."""
-    if given.yes and not given.limit:
-        raise UsageError("purge --yes needs --limit: the number of messages to delete. Use --dry-run to count them")
+    """Delete the dead letters that a dry run has shown."""
+    if given.yes and not given.expect:
+        raise UsageError("purge --yes needs --expect: run it without --yes first, and add the options that it prints")
     try:
         return _act(given, Act.DELETE, "deleted", expect=given.expect)
     except SelectionError as error:

@@ -18,7 +18,6 @@ SHORTEST_TTL_SECONDS = 1.0
 """Below this, a delivery cannot be told from an expiry."""
 
 PACED = "queue {} gets one message at a time; if its consumers fall behind, the rest stay dead letters"
-UNSEEN_POLICY = "queue {} has no consumer: until you start one, a TTL or a length limit in a policy can drop messages"
 
 
 class Obstacle(Enum):
@@ -39,10 +38,14 @@ class Obstacle(Enum):
     BACKLOG = "queue {} is busy: repeat later, or add --force if no policy gives it a TTL or a drop-head limit"
     UNMEASURED = "queue {} has a limit in bytes, and AMQP does not tell how much is free: repeat when it is empty"
     UNCERTAIN = "queue {} or its consumers did not take a message in time; what was sent last can arrive twice"
-    UNKNOWN = "the limits of queue {} cannot be read: start a consumer, or add --force if it has none"
-    DROPPING = (
-        "queue {} stopped growing, so a policy may have dropped its oldest messages, and two can arrive twice: "
-        "start a consumer first, or add --force if its application polls and it has no drop-head limit"
+    UNKNOWN = (
+        "queue {} has no consumer, and a policy that this command cannot see may drop messages there: start its "
+        "consumer, or add --force if no policy gives it a TTL, an expiry or a drop-head limit"
+    )
+    UNREADABLE = "the limits of queue {} cannot be read: check your permissions, or add --force if it has none"
+    RETRIED = (
+        "Symfony Messenger rejected it in queue {}, and may have retried the job with success. If that queue is its "
+        "failure transport, select only its messages and add --force (docs/messenger.md)"
     )
 
 
@@ -92,8 +95,6 @@ class Target:
         self.obstacle: Obstacle | None = None
         self.is_paced = False
         """Whether a message is sent only into the empty queue, and counts once a consumer has it."""
-        self.is_watched = False
-        """Whether the queue must grow with each message, because it may have a limit that cannot be seen."""
         self.unconsumed: Limits | None = None
         """The limits of a queue that has no consumer, and so may be a retry loop's wait queue."""
 
@@ -109,7 +110,7 @@ class Target:
             if refusal.reply_code == spec.NOT_FOUND:
                 self.obstacle = Obstacle.MISSING
             elif not force:
-                self.obstacle = Obstacle.UNKNOWN
+                self.obstacle = Obstacle.UNREADABLE
 
     def admit(self, size: int) -> None:
         """Reserve space for a message of so many bytes, or set `obstacle`."""
@@ -136,22 +137,19 @@ class Target:
     def _inspect(self, limits: Limits | None, *, force: bool) -> None:
         self._ready, consumers = self._probe.counts(self._queue)
         if limits is None:
-            arguments = self._probe.arguments(self._queue)
-            limits = Limits.of(arguments or {})
-            has_unseen_limit = limits.overflow == "drop-head" and min(limits.length, limits.size) == math.inf
-            if (arguments is None or has_unseen_limit) and not (consumers or force):
-                self.obstacle = Obstacle.UNKNOWN
+            limits = Limits.of(self._probe.arguments(self._queue) or {})
 
         if force:
             limits = replace(limits, ttl_seconds=math.inf, expires=False, is_complete=True)
         has_ttl = limits.ttl_seconds < math.inf
         if limits.ttl_seconds < SHORTEST_TTL_SECONDS or ((has_ttl or limits.expires) and not consumers):
             self.obstacle = Obstacle.EXPIRING
+        elif not (limits.is_complete or consumers):
+            self.obstacle = Obstacle.UNKNOWN
 
         self._limits = limits
         self.unconsumed = None if consumers else limits
         self.is_paced = bool(consumers) and (has_ttl or not limits.is_complete)
-        self.is_watched = not consumers and not limits.is_complete
 
         waiting = 0 if self.is_paced else self._ready
         self._free_messages = limits.length - waiting
@@ -186,17 +184,11 @@ class Target:
         return Obstacle.BACKLOG
 
     def _append(self, publish: Callable[[], Obstacle | None]) -> Obstacle | None:
-        if not self.is_watched and self._limits.length == math.inf:
+        if self._limits.length == math.inf:
             return publish()
 
-        before, _ = self._probe.counts(self._queue)
-        if before >= self._limits.length:
-            return Obstacle.FULL
-        if obstacle := publish():
-            return obstacle
-
-        after, consumers = self._probe.counts(self._queue)
-        return Obstacle.DROPPING if self.is_watched and after <= before and not consumers else None
+        ready, _ = self._probe.counts(self._queue)
+        return Obstacle.FULL if ready >= self._limits.length else publish()
 
     def _is_empty_by(self, deadline: float) -> bool:
         while self._probe.counts(self._queue)[0] and time.monotonic() < deadline:

@@ -20,6 +20,10 @@ WOULD_BLOCK = (
     "it would never expire in queue {}, and so block it if that is a wait queue: have the application publish it "
     "again. If it is an ordinary queue, start its consumer, or force only its messages if it is polled"
 )
+NEEDS_CONSUMER = (
+    "queue {1} has no consumer, and a policy that this command cannot see may drop messages there: start its consumer. "
+    "--force would send it to the wait queue {0} instead, which it blocks unless that has a message TTL"
+)
 
 
 def past_wait_queue(letter: DeadLetter, message: Delivered, wait: Limits, *, force: bool) -> DeadLetter:

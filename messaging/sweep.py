@@ -20,11 +20,12 @@ from messaging import queue_pages, queue_probe
 from messaging.dead_letter import DeadLetter, read, revived, with_route
 from messaging.errors import MessagingError, UnavailableError
 from messaging.message import SHORT_STRING
+from messaging.own_retries import may_be_retried
 from messaging.properties import encoding_problem
 from messaging.queue_pages import WINDOW, Delivered, QueuePages
 from messaging.queue_probe import QueueProbe, answered, disconnect
-from messaging.replay_target import PACED, UNSEEN_POLICY, Limits, Obstacle, Target
-from messaging.retry_loop import BYPASSED, WOULD_BLOCK, past_wait_queue
+from messaging.replay_target import PACED, Limits, Obstacle, Target
+from messaging.retry_loop import BYPASSED, NEEDS_CONSUMER, WOULD_BLOCK, past_wait_queue
 from messaging.terminal import printable
 
 log = logging.getLogger("messaging.sweep")
@@ -73,8 +74,9 @@ class Outcome:
 class Sweep:
     """One sweep. `limit`: how many wanted messages at most. `look_at`: how many messages of any kind at most.
 
-    A replay does not count toward `limit` a letter that has no queue or cannot be encoded, or it would never get past.
-    `expect`: delete only if `Outcome.selection` is this. `limits_of` and `force`: see `Target`.
+    A replay does not count toward `limit` a letter that has no queue, cannot be encoded or `may_be_retried`, or it
+    would never get past. `force` replays the last kind; for its other effects and `limits_of`, see `Target`.
+    `expect`: the `Outcome.selection` of a dry run. Nothing is deleted without it, or if the selection has changed.
     `may_be_live`: the queue may be an application's, so unless it begins with a dead letter, one page is read.
     """
 
@@ -103,12 +105,9 @@ class Sweep:
 
         self._outcome = Outcome()
         self._selected = 0
-        self._selects_unseen = self._omits_seen = self._omits_any = False
         self._doomed: dict[int, bytes] = {}
         """The digest of each message to delete, by delivery tag."""
         self._targets: dict[str, Target] = {}
-        self._first_sent: dict[str, tuple[int, DeadLetter]] = {}
-        """By watched queue, the letter that an unseen limit would drop first. It is removed last."""
         self._probe = QueueProbe(parameters)
         self._connection: Any = None
 
@@ -145,17 +144,10 @@ class Sweep:
             if self._has_seen_enough() and not self._must_read_on(page, pages):
                 break
 
-        for queue, (tag, letter) in self._first_sent.items():
-            if self._targets[queue].obstacle is Obstacle.DROPPING:
-                self._outcome.counts -= Counter([(letter.queue, letter.reason)])
-                self._outcome.left[Obstacle.DROPPING.value.format(queue)] += 1
-            else:
-                pages.remove(tag)
-
-        doubt = self._delete(pages) if self._act is Act.DELETE else ""
+        is_changed = self._act is Act.DELETE and not self._delete(pages)
         pages.give_back()
-        if doubt:
-            raise SelectionError(doubt)
+        if is_changed:
+            raise SelectionError(CHANGED)
 
     def _has_seen_enough(self) -> bool:
         return self._outcome.looked == self._look_at or self._selected == self._limit
@@ -163,27 +155,19 @@ class Sweep:
     def _must_read_on(self, page: list[Delivered], pages: QueuePages) -> bool:
         if self._may_be_live and not any(letter.queue for letter in self._outcome.done):
             return False
-        if self._applies and self._act is Act.DELETE and not self._expect:
-            is_in_doubt = self._selects_unseen or pages.is_shared or not pages.can_keep_order
-            if is_in_doubt and not self._omits_seen:
-                return True
         return pages.can_keep_order and page[-1].was_seen
 
     def _consider(self, message: Delivered, pages: QueuePages) -> None:
-        letter = read(message.properties, message.body)
         if self._has_seen_enough():
-            if self._wanted(letter):
-                self._omits_any = True
-                self._omits_seen |= message.was_seen
             return
 
+        letter = read(message.properties, message.body)
         self._outcome.looked += 1
         if not self._wanted(letter):
             return
 
         if self._act is not Act.REPLAY:
             self._selected += 1
-        self._selects_unseen |= not message.was_seen
         if self._act is Act.DELETE:
             self._doomed[message.tag] = hashlib.sha256(ascii(letter).encode() + message.body).digest()
         elif self._act is Act.REPLAY and (problem := self._replay(message, letter, pages)):
@@ -194,32 +178,26 @@ class Sweep:
         if len(self._outcome.done) < WINDOW:
             self._outcome.done.append(letter)
 
-    def _delete(self, pages: QueuePages) -> str:
-        """Deletes all selected messages, or none and returns why."""
+    def _delete(self, pages: QueuePages) -> bool:
+        """Deletes all selected messages. False, and deletes none, if they are not the expected ones."""
         self._outcome.selection = hashlib.sha256(b"".join(sorted(self._doomed.values()))).hexdigest()[:12]
-        doubt = self._doubt(pages)
-        if self._applies and not doubt:
+        if (self._applies or self._expect) and self._expect != self._outcome.selection:
+            return False
+
+        if self._applies:
             for tag in self._doomed:
                 pages.remove(tag)
-        return doubt
-
-    def _doubt(self, pages: QueuePages) -> str:
-        if self._expect:
-            return "" if self._expect == self._outcome.selection else CHANGED
-        if not (self._applies and self._limit):
-            return ""
-
-        if pages.is_shared:
-            return "another consumer is reading the queue"
-        if self._selects_unseen and self._omits_seen:
-            return "new messages are ahead of those that were shown"
-        if self._omits_any and pages.waiting > WINDOW and not pages.can_keep_order:
-            return "before RabbitMQ 4.3, looking changes which messages come first"
-        return ""
+        return True
 
     def _replay(self, message: Delivered, letter: DeadLetter, pages: QueuePages) -> str:
         """Returns why the letter stays, if it does."""
-        addressed = self._addressed(message, letter)
+        if may_be_retried(letter) and not self._force:
+            return Obstacle.RETRIED.value.format(letter.queue)
+
+        addressed = self._addressed(message, letter, force=self._force)
+        if addressed.queue not in ("", letter.queue):
+            self._note(BYPASSED.format(letter.queue, addressed.queue))
+
         queue = addressed.queue
         if letter.queue and not queue:
             return WOULD_BLOCK.format(letter.queue)
@@ -230,8 +208,8 @@ class Sweep:
             return problem
 
         target = self._target(queue)
-        if not target.obstacle and (target.is_watched or (target.is_paced and not self._applies)):
-            self._note((PACED if target.is_paced else UNSEEN_POLICY).format(queue))
+        if not target.obstacle and target.is_paced and not self._applies:
+            self._note(PACED.format(queue))
         if target.obstacle is not Obstacle.MISSING:
             self._selected += 1
 
@@ -241,26 +219,21 @@ class Sweep:
                 lambda: self._publish(pages.channel, queue, message.body, properties),
                 lambda: self._probe.take_back(queue, message.body, properties),
             )
+        if target.obstacle is Obstacle.UNKNOWN and self._addressed(message, letter, force=True).queue != queue:
+            return NEEDS_CONSUMER.format(letter.queue, queue)
         if target.obstacle:
             return target.obstacle.value.format(queue)
 
-        if self._applies and target.is_watched and queue not in self._first_sent:
-            self._first_sent[queue] = (message.tag, letter)
-        elif self._applies:
+        if self._applies:
             pages.remove(message.tag)
         return ""
 
-    def _addressed(self, message: Delivered, letter: DeadLetter) -> DeadLetter:
+    def _addressed(self, message: Delivered, letter: DeadLetter, *, force: bool) -> DeadLetter:
         """The letter with the queue and the route that it is replayed to."""
         has_expired = letter.reason == "expired" and _is_name(letter.queue)
         wait = self._target(letter.queue).unconsumed if has_expired else None
-        addressed = past_wait_queue(letter, message, wait, force=self._force) if wait else letter
-        if addressed.queue in (letter.queue, self._queue):
-            return letter
-
-        if addressed.queue:
-            self._note(BYPASSED.format(letter.queue, addressed.queue))
-        return addressed
+        addressed = past_wait_queue(letter, message, wait, force=force) if wait else letter
+        return letter if addressed.queue in (letter.queue, self._queue) else addressed
 
     def _target(self, queue: str) -> Target:
         if queue not in self._targets:

@@ -149,9 +149,10 @@ def test_dead_letters_are_shown_by_reason_and_can_be_looked_at_for_ever(run: Com
 def test_a_replayed_message_takes_effect_once(bench: Bench, run: CommandLine) -> None:
     bench.inbox().process(a_message("m1"), deposit)
     run.add_dead_letters("m1", "m2")
-    assert run("replay", "orders.dead").startswith("2 would be replayed")
+    assert "2 not replayed: queue orders has no consumer" in run("replay", "orders.dead", "--yes", code=ATTENTION)
+    assert run("replay", "orders.dead", "--force").startswith("2 would be replayed")
     assert run.ids("orders") == []
-    assert run("replay", "orders.dead", "--yes").startswith("2 replayed")
+    assert run("replay", "orders.dead", "--yes", "--force").startswith("2 replayed")
     assert run.ids("orders.dead") == []
     for message in run.broker.queues["orders"]:
         assert not [name for name in message.headers if name.startswith("x-failed")]
@@ -173,13 +174,13 @@ def test_a_replay_that_breaks_off_loses_nothing_and_the_next_does_the_rest(
         return receipts
 
     monkeypatch.setattr(run.broker, "publish", publish_seven)
-    run("replay", "orders.dead", "--yes", code=NO_ANSWER)
+    run("replay", "orders.dead", "--yes", "--force", code=NO_ANSWER)
     assert "Nothing is lost" in run.errors
     while run.broker.unacknowledged:  # until the broker has noticed
         pass
     assert {*run.ids("orders"), *run.ids("orders.dead")} == set(names)
     assert run.ids("orders.dead")
-    run("replay", "orders.dead", "--yes")
+    run("replay", "orders.dead", "--yes", "--force")
     assert set(run.ids("orders")) == set(names)
     assert run.ids("orders.dead") == []
 
@@ -191,14 +192,18 @@ def test_what_no_queue_takes_stays_a_dead_letter(run: CommandLine) -> None:
     assert run.ids("orders.dead") == ["m1"]
 
 
-def test_only_so_many_are_deleted_as_somebody_has_seen(run: CommandLine) -> None:
+def test_a_purge_deletes_only_what_its_dry_run_has_shown(run: CommandLine) -> None:
     run.add_dead_letters("m1", "m2")
     run("purge", "orders.dead")
-    assert "--yes --limit 2" in run.errors
+    options = run.errors.partition("; ")[2].partition(" deletes")[0].split()
     run.add_dead_letters("m3")
-    run("purge", "orders.dead", "--yes", code=WRONG_USE)
+
+    for unseen in (["--yes"], ["--yes", "--limit=3"]):
+        run("purge", "orders.dead", *unseen, code=WRONG_USE)
+    run("purge", "orders.dead", *options, "--limit=3", code=ATTENTION)
     assert run.ids("orders.dead") == ["m1", "m2", "m3"]
-    run("purge", "orders.dead", "--yes", "--limit", "2")
+
+    run("purge", "orders.dead", *options)
     assert run.ids("orders.dead") == ["m3"]
 
 
@@ -245,6 +250,6 @@ def test_a_limited_replay_gets_past_a_letter_without_an_origin(run: CommandLine)
     run.broker.queues["orders.dead"].append(a_message("stray"))
     run.add_dead_letters("m1", "m2")
 
-    assert run("replay", "orders.dead", "--limit", "1").startswith("1 would be replayed")
-    assert "1 not replayed: it names no queue" in run("replay", "orders.dead", "--limit", "1", "--yes")
+    assert run("replay", "orders.dead", "--limit=1", "--force").startswith("1 would be replayed")
+    assert "1 not replayed: it names no queue" in run("replay", "orders.dead", "--limit=1", "--force", "--yes")
     assert (run.ids("orders"), run.ids("orders.dead")) == (["m1"], ["stray", "m2"])

@@ -34,6 +34,12 @@ from messaging.tests.test_consumer import consuming
 from messaging.tests.waiting import eventually
 
 ROOT = Path(__file__).parents[2]
+WATCHED_REPLAY = {
+    # Undocumented parts of the replay into a queue with unseen policies, which is now refused.
+    ("messaging.replay_target.UNSEEN_POLICY", "OBJECT_REMOVED"),
+    ("messaging.replay_target.Obstacle.DROPPING", "OBJECT_REMOVED"),
+    ("messaging.replay_target.Target.is_watched", "OBJECT_REMOVED"),
+}
 ACCEPTED = {
     "1d76e09": {
         # The two releases disagree with each other about these.
@@ -51,9 +57,9 @@ ACCEPTED = {
     "4caf491": set(),
     "ad50375": set(),
     "111420d1": set(),
-    "61ab2d42": set(),
-    "d5982bcf": set(),
-    "d1ea2119": set(),
+    "61ab2d42": WATCHED_REPLAY,
+    "d5982bcf": WATCHED_REPLAY,
+    "d1ea2119": WATCHED_REPLAY,
 }
 
 

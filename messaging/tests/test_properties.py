@@ -88,7 +88,7 @@ def test_each_message_is_processed_or_dead_lettered_and_replays_unchanged(bench,
         assert sorted(processed + [int(letter.body) for letter in dead]) == list(seeds)
         reasons = {letter.headers["x-failed-reason"].split()[0] for letter in dead}
         assert reasons - {"delivered"} == {"RejectedError:", "MissingMessageIdError:", "undecodable"}
-        assert main(["replay", "orders.dead", "--yes", "--url", server.url]) == 0
+        assert main(["replay", "orders.dead", "--yes", "--force", "--url", server.url]) == 0
     assert len(queue) == len(seeds) - len(processed)
     for message in queue:
         seed = int(message.body)

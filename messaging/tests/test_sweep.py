@@ -9,6 +9,7 @@ import pytest
 from messaging.delayed_retries import restored
 from messaging.errors import UnavailableError
 from messaging.message import Message
+from messaging.own_retries import ENVELOPE
 from messaging.publishing import Fate, Receipt
 from messaging.queue_pages import WINDOW
 from messaging.replay_target import Limits
@@ -42,7 +43,7 @@ def ids(server: AmqpServer, queue: str) -> list[str]:
 
 def test_a_handler_gets_replayed_messages_in_order_and_with_their_route(server: AmqpServer) -> None:
     names = add(server, "orders", WINDOW + 1)
-    assert sweep(server, Act.REPLAY).counts == {("orders", "bug"): WINDOW + 1}
+    assert sweep(server, Act.REPLAY, force=True).counts == {("orders", "bug"): WINDOW + 1}
 
     handled = [(one.exchange, one.routing_key, one.headers) for one in map(restored, server.broker.queues["orders"])]
     assert handled == [("shop", f"key.{name}", {}) for name in names]
@@ -53,7 +54,7 @@ def test_what_no_queue_takes_stays(server: AmqpServer, monkeypatch: pytest.Monke
     names = add(server, "gone", 1) + add(server, "", 1) + add(server, "orders", 2)
     monkeypatch.setattr(server.broker, "publish", lambda _: [Receipt(Fate.NACKED)])
 
-    assert sweep(server, Act.REPLAY).left == {
+    assert sweep(server, Act.REPLAY, force=True).left == {
         "there is no queue gone any more": 1,
         "it names no queue that it came from": 1,
         "queue orders refuses: it is full": 2,
@@ -65,18 +66,20 @@ def test_a_filter_passes_over_any_number_and_keeps_their_order(server: AmqpServe
     others = add(server, "other", 2 * WINDOW + 3)
     mine = add(server, "orders", 10)
 
-    sweep(server, Act.DELETE, wanted=lambda letter: letter.queue == "orders", limit=7)
+    choice = {"wanted": lambda letter: letter.queue == "orders", "limit": 7}
+    sweep(server, Act.DELETE, expect=sweep(server, Act.DELETE, dry_run=True, **choice).selection, **choice)
     sweep(server, Act.LOOK, limit=1)
 
     assert ids(server, "orders.dead") == others + mine[7:]
 
 
-def test_before_rabbitmq_4_3_purging_part_of_a_long_queue_needs_the_digest(server: AmqpServer) -> None:
-    server.version = "4.2.9"
+@pytest.mark.parametrize("version", ["4.2.9", "4.3.0"])
+def test_a_purge_needs_the_digest_of_a_dry_run(server: AmqpServer, version: str) -> None:
+    server.version = version
     names = add(server, "orders", WINDOW + 1)
     selection = sweep(server, Act.DELETE, limit=1, dry_run=True).selection
 
-    with pytest.raises(SelectionError, match=r"before RabbitMQ 4\.3"):
+    with pytest.raises(SelectionError, match="not those of the dry run"):
         sweep(server, Act.DELETE, limit=1)
     sweep(server, Act.DELETE, limit=1, expect=selection)
 
@@ -89,13 +92,13 @@ def test_a_broker_that_confirms_nothing_ends_the_replay(server: AmqpServer, monk
     server.break_at("Basic.Publish", Way.HALF_OPEN)
 
     with pytest.raises(UnavailableError, match="no answer for 1 s after 0 messages"):
-        sweep(server, Act.REPLAY)
+        sweep(server, Act.REPLAY, force=True)
 
 
 @pytest.mark.parametrize(
     ("consumers", "limits", "advice"),
     [
-        (0, Limits(size=10**8), "repeat when it is empty"),
+        (0, Limits(size=10**8, is_complete=True), "repeat when it is empty"),
         (1, Limits(), "--force if no policy gives it a TTL or a drop-head limit"),
         (1, Limits(ttl_seconds=60, is_complete=True), "it could expire"),
     ],
@@ -122,10 +125,26 @@ def test_a_caller_that_ignores_the_outcome_is_warned(server: AmqpServer, caplog:
     assert caplog.messages.count("orders.dead: 2 not replayed: there is no queue gone any more") == 1
 
 
-def test_a_replay_without_a_consumer_warns_of_policies(server: AmqpServer) -> None:
-    add(server, "orders", 1)
-    [note] = sweep(server, Act.REPLAY).notes
-    assert "has no consumer" in note
+def test_a_replay_without_a_consumer_needs_force_unless_the_policies_are_known(server: AmqpServer) -> None:
+    names = add(server, "orders", 2)
+    for dry_run in (True, False):
+        [(why, count)] = sweep(server, Act.REPLAY, dry_run=dry_run).left.items()
+        assert (why.startswith("queue orders has no consumer"), count) == (True, 2)
+    assert (ids(server, "orders"), ids(server, "orders.dead")) == ([], names)
+
+    sweep(server, Act.REPLAY, limit=1, limits_of=lambda _: Limits(is_complete=True))
+    sweep(server, Act.REPLAY, force=True)
+    assert (ids(server, "orders"), ids(server, "orders.dead")) == (names, [])
+
+
+def test_a_limited_replay_gets_past_a_retry_of_messenger(server: AmqpServer) -> None:
+    death = {"x-death": [{"queue": "orders", "reason": "rejected"}]}
+    server.broker.queues["orders.dead"].append(Message("retried", ENVELOPE.encode(), headers=death))
+    names = add(server, "orders", 1)
+
+    [why] = sweep(server, Act.REPLAY, limit=1, limits_of=lambda _: Limits(is_complete=True)).left
+    assert why.startswith("Symfony Messenger rejected it in queue orders")
+    assert (ids(server, "orders"), ids(server, "orders.dead")) == (names, ["retried"])
 
 
 def test_the_stricter_of_argument_and_policy_counts() -> None:

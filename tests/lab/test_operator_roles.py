@@ -189,7 +189,9 @@ def test_dead_letters(operator):
 
     operator.run("dead-letters list")
     operator.run("dead-letters show / --limit 1")
-    operator.run("dead-letters purge / --queue rejected --limit 10 --yes")
+    shown = operator.run("dead-letters purge / --queue rejected --limit 10")
+    options = shown.partition("; add ")[2].partition(" to delete")[0]
+    operator.run(f"dead-letters purge / --queue rejected {options}")
     operator.run("dead-letters replay / --queue rejected --yes")
     with operator.channel() as channel:
         assert len(set(consume(channel, "rejected", COUNT))) == COUNT - 10

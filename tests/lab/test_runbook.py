@@ -69,6 +69,11 @@ class Operator:
         assert done.returncode in exits
         return done.stdout + done.stderr
 
+    def purge(self, part, **values):
+        """Runs a dry run, and then adds the options that it prints."""
+        options = re.search(r"--yes --limit \d+ --expect \w+", self.run(part, **values))[0]
+        self.run(part, extra=options, **values)
+
     def call(self, words):
         variables = process_environment(self.lab.environment) | {"COLUMNS": "300"}
         variables["MESSAGING_AMQP_URL"] = self.lab.amqp_url()
@@ -179,8 +184,7 @@ def test_held_messages_are_listed_replayed_and_purged(operator):
     until(lambda: "3 waiting" in operator.run("dead-letters list", exits=(0, 1)))
     assert "rejected" in operator.run("dead-letters show")
     operator.run("dead-letters replay")
-    operator.run("dead-letters purge", exits=(0, 2))
-    operator.run("dead-letters purge", extra="--yes")
+    operator.purge("dead-letters purge")
     with operator.channel() as channel:
         depths = [channel.queue_declare(q, passive=True).method.message_count for q in ("rejecting", "dead-letter")]
     assert depths == [1, 0]
@@ -300,8 +304,9 @@ def test_an_applications_events_and_dead_letters_are_repaired(operator, lab):
         until(lambda: depth(site.place.dead) == 2)
     publisher.close()
     assert "unknown customer" in operator.run("messaging dead", exits=(0, 1), **names)
-    operator.run("messaging replay", **names)
-    operator.run("messaging purge", **names)
+    assert "has no consumer" in operator.run("messaging replay", exits=(1,), **names)
+    operator.run("messaging replay", extra="--force", **names)
+    operator.purge("messaging purge", **names)
     assert (depth(site.place.queue), depth(site.place.dead)) == (1, 0)
 
 

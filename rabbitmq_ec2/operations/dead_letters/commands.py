@@ -39,8 +39,10 @@ Vhost = Annotated[str, typer.Argument(help="A virtual host, such as /")]
 FromQueue = Annotated[str, typer.Option("--queue", help="Only messages from this queue.")]
 DiedOf = Annotated[Reason | None, typer.Option("--reason", help="Only messages dead-lettered for this reason.")]
 Limit = Annotated[int | None, typer.Option(min=1, help="Maximum number of messages, oldest first.")]
-Force = Annotated[bool, typer.Option("--force", help="Also replay messages that can expire in their queue.")]
-Expect = Annotated[str, typer.Option(metavar="DIGEST", help="Delete only if the dry run printed this digest.")]
+Force = Annotated[
+    bool, typer.Option("--force", help="Also replay messages that can expire, and Symfony Messenger's retries.")
+]
+Expect = Annotated[str, typer.Option(metavar="DIGEST", help="The digest that the dry run printed. --yes requires it.")]
 Unroutable = Annotated[
     bool,
     typer.Option(
@@ -138,7 +140,7 @@ def purge(
     as_json: Json = False,
     expect: Expect = "",
 ) -> None:
-    """Delete messages permanently."""
+    """Permanently delete the messages that a dry run has shown."""
     request = Request(vhost, _place(unroutable), Act.DELETE, queue, reason or "", limit, apply=yes, expect=expect)
     _act(env, request, as_json=as_json)
 
@@ -157,7 +159,7 @@ def _act(env: str, request: Request, *, as_json: bool) -> None:
     selection = {"selection": outcome.selection} if request.act is Act.DELETE else {}
     show(_summary(outcome, done) | selection, as_json, lines or ["no matching messages"])
 
-    warnings = retry_warnings(outcome.done) if request.act is Act.REPLAY else []
+    warnings = retry_warnings(outcome.done) if request.force else []
     for note in (*outcome.notes, *warnings):
         progress_to(as_json)(f"note: {note}")
     if not request.apply:

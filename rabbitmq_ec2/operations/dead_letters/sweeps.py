@@ -1,8 +1,9 @@
 """Has the plugin go through a dead-letter queue (plugin/src/dead_letters), or does so over AMQP where it cannot."""
 
+import time
 from base64 import b64decode
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -10,15 +11,21 @@ import pika
 
 from messaging.dead_letter import DeadLetter, read
 from messaging.errors import UnavailableError
+from messaging.own_retries import REJECTED
+from messaging.queue_pages import WINDOW
 from messaging.replay_target import PACED, Limits, Obstacle
 from messaging.retry_loop import BYPASSED, WOULD_BLOCK
 from messaging.sweep import CHANGED, DRY_RUN_LOOKS_AT, Act, Outcome, SelectionError, Sweep
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.errors import Rejected, Unreachable
+from rabbitmq_ec2.operations.dead_letters.own_retries import Answer, replay_others, retried_queues
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
 SILENCE_SECONDS = 60
 """The plugin sends a byte each second while it works."""
+
+STATISTICS_SECONDS = 12
+"""A queue reports its policy every 5 s, so a new one has none at first."""
 
 WITHOUT_PLUGIN = (
     "this cluster cannot replay with the original route, so consumers get it in the headers x-retry-exchange and "
@@ -48,10 +55,14 @@ class Request:
 
 def sweep(broker: Broker, parameters: Callable[[], Any], request: Request) -> Outcome:
     """`parameters` gives pika's for the virtual host. Raises OperationError."""
+    if request.act is Act.DELETE and request.apply and not request.expect:
+        remedy = "Run the command without --yes first, and add the options that it prints."
+        raise OperationError("Nothing was deleted: --yes needs --expect.", remedy, ExitCode.BAD_INPUT)
+
     try:
         return _in_plugin(broker, request) or _over_amqp(broker, parameters(), request)
     except SelectionError as error:
-        remedy = "Repeat the dry run and use the options that it prints, or select with only --queue and --reason."
+        remedy = "Repeat the dry run, and use the options that it prints."
         raise OperationError(f"Nothing was deleted: {error}.", remedy, ExitCode.NOT_READY) from error
     except Rejected as error:
         remedy = (
@@ -66,21 +77,57 @@ def sweep(broker: Broker, parameters: Callable[[], Any], request: Request) -> Ou
         raise OperationError(f"{error}.", remedy) from error
 
 
+class _UnsupportedError(Exception):
+    """The cluster has no plugin that can read this queue."""
+
+
 def _in_plugin(broker: Broker, request: Request) -> Outcome | None:
-    body = vars(request) | {"act": request.act.value}
+    may_select_retries = request.act is Act.REPLAY and not request.force and request.reason in ("", REJECTED)
+    try:
+        answer = _replay_without_retries(broker, request) if may_select_retries else _ask(broker, request)
+    except _UnsupportedError:
+        return None
+    return _outcome(answer, request)
+
+
+def _replay_without_retries(broker: Broker, request: Request) -> Answer:
+    plan = _ask(broker, request, apply=False)
+    if not plan["fates"]:
+        return plan
+
+    # A dry run shows only each queue's first rejected letter, which can be one that Messenger could not decode.
+    previews = plan["previews"]
+    if any(group["reason"] == REJECTED for group in plan["fates"]):
+        look = replace(request, act=Act.LOOK, apply=False, reason=REJECTED, limit=min(request.limit or WINDOW, WINDOW))
+        previews = previews + _ask(broker, look)["previews"]
+    if not retried_queues(map(_letter, previews)):
+        return _ask(broker, request) if request.apply else plan
+
+    # The retries may have used up the limit, and hidden the other queues.
+    if request.limit:
+        plan = _ask(broker, request, apply=False, limit=None)
+    retried = retried_queues(map(_letter, previews + plan["previews"]))
+    return replay_others(plan, retried, request.limit, partial(_ask, broker, request))
+
+
+def _ask(broker: Broker, request: Request, **changes: Any) -> Answer:
+    body = vars(request) | {"act": request.act.value} | changes
     answer = broker.post_if_offered("dead-letters", body, SILENCE_SECONDS)
     place = f"{request.queue} in virtual host {request.vhost}"
 
     match answer:
         case None | {"error": "unsupported"}:
-            return None
+            raise _UnsupportedError
         case {"error": "changed"}:
             raise SelectionError(CHANGED)
         case {"error": "in_use"}:
             raise OperationError(f"Another replay or purge is at work on {place}.", "Wait for it.", ExitCode.NOT_READY)
         case {"error": _}:
             raise UnavailableError(f"{place} does not answer or cannot be read; the broker's log has the cause")
+    return {"taken_back": 0, **answer}  # release 0.9 has no such field
 
+
+def _outcome(answer: Answer, request: Request) -> Outcome:
     outcome = Outcome(waiting=answer["waiting"], looked=answer["waiting"], selection=answer["selection"])
     outcome.done = [_letter(preview) for preview in answer["previews"]]
     outcome.notes = [] if request.apply else [PACED.format(queue) for queue in answer["paced"]]
@@ -97,7 +144,7 @@ def _in_plugin(broker: Broker, request: Request) -> Outcome | None:
         else:
             outcome.left[Obstacle[group["fate"].upper()].value.format(target)] += group["count"]
 
-    if count := answer.get("taken_back"):
+    if count := answer["taken_back"]:
         outcome.left[TAKEN_BACK[request.act]] = count
     return outcome
 
@@ -132,7 +179,10 @@ def _over_amqp(broker: Broker, parameters: Any, request: Request) -> Outcome:
 
 def _limits(broker: Broker, vhost: str, queue: str) -> Limits | None:
     path = f"queues/{quoted(vhost)}/{quoted(queue)}"
-    found = broker.get(path, dict) if broker.has(path) else {}
-    if "effective_policy_definition" not in found:  # a new queue has no statistics yet
-        return None
-    return Limits.of(found["arguments"], found["effective_policy_definition"] or {})
+    deadline = time.monotonic() + STATISTICS_SECONDS
+    while broker.has(path) and time.monotonic() < deadline:
+        found = broker.get(path, dict)
+        if "effective_policy_definition" in found:
+            return Limits.of(found["arguments"], found["effective_policy_definition"] or {})
+        time.sleep(0.2)
+    return None

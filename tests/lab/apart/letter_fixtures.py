@@ -1,15 +1,18 @@
 """Each dead-letter command in a new virtual host, on two brokers whose numbers are the test module's `CLUSTERS`."""
 
+from contextlib import nullcontext
 from itertools import count
 
 import pytest
 from typer.testing import CliRunner
 
+from messaging.sweep import Act
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, HOLDING_QUEUES
 from rabbitmq_ec2.operations.dead_letters import commands
 from tests.lab.apart.brokers import broker_image, plain_brokers
 from tests.lab.apart.combinations.letter_tools import (
     Tool,
+    consuming,
     make_letters,
 )
 from tests.lab.apart.values.team import broker_with_all_protocols
@@ -27,6 +30,9 @@ def ours(request, tmp_path_factory):
 def stock(request, tmp_path_factory):
     cluster = request.module.CLUSTERS[1]
     with plain_brokers(broker_image(), tmp_path_factory.mktemp("stock"), 1, plugins=(), cluster=cluster) as broker:
+        # Here the operator's command waits for each new queue to report its policy.
+        broker.evaluate("application:set_env(rabbit, quorum_tick_interval, 1000).")
+        broker.evaluate("application:set_env(rabbit, collect_statistics_interval, 1000).")
         yield broker
 
 
@@ -63,6 +69,20 @@ def run(tool, monkeypatch):
 
 def only(*tools):
     return pytest.mark.parametrize("tool", tools, indirect=True)
+
+
+def polled(tool):
+    """The options of a replay into a queue without a consumer, whose policies the library cannot see."""
+    return {"force": tool.name == "library"}
+
+
+def needed_consumer(tool, queue):
+    """Like `consuming`, but only for the library, and where `polled` would change a letter's destination."""
+    return consuming(tool, queue) if tool.name == "library" else nullcontext([])
+
+
+def purge(tool, origin="", **options):
+    return tool(Act.DELETE, origin, apply=True, expect=tool(Act.DELETE, origin, **options).selection, **options)
 
 
 def letters(channel, number, arguments=None):

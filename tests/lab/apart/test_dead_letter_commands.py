@@ -13,6 +13,7 @@ from itertools import product
 import pika
 import pytest
 
+from messaging.own_retries import ENVELOPE
 from messaging.queue_pages import WINDOW
 from messaging.queue_probe import QueueProbe
 from messaging.sweep import Act, SelectionError, Sweep
@@ -29,7 +30,18 @@ from tests.lab.apart.combinations.letter_tools import (
     ready,
     with_queue,
 )
-from tests.lab.apart.letter_fixtures import NUMBERS, channel, letters, only, ours, run, stock, tool  # noqa: F401 - fixtures
+from tests.lab.apart.letter_fixtures import (  # noqa: F401 - fixtures
+    NUMBERS,
+    channel,
+    letters,
+    only,
+    ours,
+    polled,
+    purge,
+    run,
+    stock,
+    tool,
+)
 from tests.lab.apart.values.encoding import uint
 from tests.lab.apart.values.team import Team
 
@@ -52,12 +64,13 @@ PARTS = {
 def test_a_purge_deletes_what_was_shown_although_urgent_letters_arrive(tool, channel):
     names = letters(channel, 2 * WINDOW + 50)
     tool(Act.DELETE)
+    shown = tool(Act.DELETE, limit=3).selection
     for _ in range(2):
         assert [letter.message_id for letter in tool(Act.LOOK, limit=3).done] == names[:3]
 
     make_letters(channel, "other", ["urgent"], priority=9)
-    tool(Act.DELETE, limit=3, apply=True)
-    tool(Act.REPLAY, apply=True)
+    tool(Act.DELETE, limit=3, apply=True, expect=shown)
+    tool(Act.REPLAY, apply=True, **polled(tool))
 
     assert ids(drained(channel, "orders")) == names[3:]
     assert ids(drained(channel, DEAD_LETTER)) == ["urgent"]
@@ -68,6 +81,8 @@ def test_the_printed_purge_deletes_nothing_when_it_is_repeated(tool, channel, ru
     names = letters(channel, 5)
     options = re.search(r"add (.*) to delete exactly these", run("purge", "--limit", "2").output)[1].split()
 
+    for unseen in (run("purge", "--yes"), run("purge", "--yes", "--limit=2")):
+        assert (unseen.exit_code, "--yes needs --expect" in unseen.output) == (2, True)
     assert run("purge", *options).output == "2 deleted: from orders, rejected\n"
     repeated = run("purge", *options)
     assert (repeated.exit_code, "Nothing was deleted" in repeated.output) == (1, True)
@@ -82,7 +97,7 @@ def test_a_replay_pushes_nothing_out_of_a_drop_head_queue(tool, channel, kind):
         channel.basic_publish("", "orders", b"", pika.BasicProperties(message_id="live"))
 
     for apply in (False, True):
-        assert tool(Act.REPLAY, apply=apply).left == {"queue orders refuses: it is full": 45}
+        assert tool(Act.REPLAY, apply=apply, **polled(tool)).left == {"queue orders refuses: it is full": 45}
 
     assert ids(drained(channel, "orders")) == ["live"] * 5 + names[:5]
     assert sorted(ids(drained(channel, DEAD_LETTER)), key=int) == names[5:]
@@ -151,25 +166,62 @@ def test_a_message_that_the_library_requeues_does_not_look_delivered(tool, chann
 
 
 @only("library stock")
-def test_the_library_stops_at_a_limit_that_only_a_policy_sets(tool, channel):
-    names = letters(channel, 30)
-    channel.queue_delete("orders")
-    tool.brokers.api("PUT", f"policies/{tool.vhost}/short", {"pattern": "orders", "definition": {"max-length": 10}})
-    channel.queue_declare("orders", durable=True)
+@pytest.mark.parametrize("definition", [{"max-length": 5}, {"message-ttl": 1000}, {"expires": 60_000}])
+def test_the_library_sends_nothing_to_a_queue_without_a_consumer(tool, channel, definition):
+    names = letters(channel, 10)
+    tool.brokers.api("PUT", f"policies/{tool.vhost}/unseen", {"pattern": "orders", "definition": definition})
 
-    assert tool(Act.REPLAY, apply=True).left
-    assert set(ids(drained(channel, "orders") + drained(channel, DEAD_LETTER))) == set(names)
+    [why] = tool(Act.REPLAY, apply=True).left
+    assert why.startswith("queue orders has no consumer")
+    assert (ready(channel, "orders"), ids(drained(channel, DEAD_LETTER))) == (0, names)
+
+
+@only("operator ours", "operator stock")
+def test_retries_of_messenger_need_force_and_hold_up_no_other_letter(tool, channel, run):
+    channel.queue_declare("jobs", durable=True, arguments={"x-dead-letter-exchange": DEAD_LETTER})
+    for count, expiration in enumerate([None, None, None, "0"], start=1):
+        properties = pika.BasicProperties(message_id="expired" if expiration else "retried", expiration=expiration)
+        channel.basic_publish("", "jobs", ENVELOPE.encode(), properties)
+        if not expiration:
+            await_ready(channel, "jobs", 1)
+            channel.basic_reject(channel.basic_get("jobs")[0].delivery_tag, requeue=False)
+        await_ready(channel, DEAD_LETTER, count)
+    names = letters(channel, 3)
+
+    planned = run("replay").output
+    assert "3 would be skipped: Symfony Messenger rejected it in queue jobs" in planned
+    assert "3 would be replayed: from orders" in planned
+
+    assert run("replay", "--limit=2", "--yes").exit_code == 0
+    assert (ready(channel, "jobs"), ready(channel, "orders")) == (1, 1)
+    assert run("replay", "--yes").exit_code == 1
+    assert (ids(drained(channel, "jobs")), ids(drained(channel, "orders"))) == (["expired"], names)
+
+    assert run("replay", "--queue=jobs", "--force", "--yes").exit_code == 0
+    assert ids(drained(channel, "jobs")) == ["retried"] * 3
+
+
+@only("operator ours")
+def test_an_undecodable_letter_does_not_hide_the_retries_behind_it(tool, channel):
+    make_letters(channel, "jobs", ["undecodable"])
+    channel.queue_declare("jobs", durable=True)
+    death = {"x-death": [{"queue": "jobs", "reason": "rejected"}]}
+    channel.basic_publish(DEAD_LETTER, "", ENVELOPE.encode(), pika.BasicProperties(headers=death))
+    await_ready(channel, DEAD_LETTER, 2)
+
+    assert tool(Act.REPLAY, apply=True).left.total() == 2
+    assert ready(channel, "jobs") == 0
 
 
 @only("library stock")
 def test_the_library_deletes_nothing_that_has_overtaken_the_shown_letters(tool, channel):
     channel.queue_declare("dead", durable=True, arguments={"x-queue-type": "classic", "x-max-priority": 9})
     channel.basic_publish("", "dead", b"shown")
-    Sweep(tool.parameters(), "dead", Act.LOOK).run()
+    shown = Sweep(tool.parameters(), "dead", Act.DELETE, dry_run=True).run().selection
     channel.basic_publish("", "dead", b"new", pika.BasicProperties(priority=9))
 
-    with pytest.raises(SelectionError, match="new messages are ahead"):
-        Sweep(tool.parameters(), "dead", Act.DELETE, limit=1).run()
+    with pytest.raises(SelectionError, match="not those of the dry run"):
+        Sweep(tool.parameters(), "dead", Act.DELETE, limit=1, expect=shown).run()
     assert ready(channel, "dead") == 2
 
 
@@ -178,7 +230,7 @@ def test_a_letter_that_another_consumer_holds_is_not_replaced_by_the_next(tool, 
     names = letters(channel, 5)
     channel.basic_get(DEAD_LETTER)
 
-    assert tool(Act.DELETE, limit=2, apply=True).left == {"another consumer of the dead-letter queue has it": 1}
+    assert purge(tool, limit=2).left == {"another consumer of the dead-letter queue has it": 1}
     assert ids(drained(channel, DEAD_LETTER)) == names[2:]
 
 
@@ -278,10 +330,12 @@ def test_the_api_refuses_an_incomplete_request(ours):
 @only("operator ours")
 def test_the_administrator_needs_permissions_in_the_virtual_host(tool, channel, run):
     letters(channel, 2)
+    shown = tool(Act.DELETE, limit=1).selection
     path = f"permissions/{tool.vhost}/guest"
 
     def allowed():
-        results = {"show": run("show")} | {name: run(name, "--limit=1", "--yes") for name in ("replay", "purge")}
+        results = {"show": run("show"), "replay": run("replay", "--limit=1", "--yes")}
+        results["purge"] = run("purge", "--limit=1", "--yes", f"--expect={shown}")
         assert all("needs the read permission" in one.output for one in results.values() if one.exit_code)
         return [name for name, one in results.items() if not one.exit_code]
 
@@ -301,7 +355,7 @@ def test_a_limited_replay_gets_past_letters_that_have_no_queue(tool, channel, ru
     names = letters(channel, 4)
 
     for name in names[:2]:
-        planned, done = (tool(Act.REPLAY, limit=1, apply=apply) for apply in (False, True))
+        planned, done = (tool(Act.REPLAY, limit=1, apply=apply, **polled(tool)) for apply in (False, True))
         assert (planned.counts, planned.left) == (done.counts, done.left)
         assert done.left == {"it names no queue that it came from": 1, "there is no queue gone any more": 70}
         assert ids(drained(channel, "orders")) == [name]
@@ -344,8 +398,9 @@ def test_the_work_per_skipped_letter_does_not_grow(tool, channel):
         make_letters(channel, "skipped", list(map(str, range(more))))
         make_letters(channel, "wanted", ["wanted"])
 
+        shown = tool(Act.DELETE, "wanted").selection
         before = queue_work(tool)
-        outcome = tool(Act.DELETE, "wanted", apply=True)
+        outcome = tool(Act.DELETE, "wanted", apply=True, expect=shown)
         work.append((queue_work(tool) - before) / outcome.waiting)
         assert outcome.counts.total() == 1
 

@@ -5,7 +5,7 @@
 import pika
 import pytest
 
-from messaging.retry_loop import WOULD_BLOCK
+from messaging.retry_loop import NEEDS_CONSUMER, WOULD_BLOCK
 from messaging.sweep import Act
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER
 from tests.lab.apart.combinations.letter_tools import (
@@ -15,7 +15,7 @@ from tests.lab.apart.combinations.letter_tools import (
     ids,
     ready,
 )
-from tests.lab.apart.letter_fixtures import channel, only, ours, stock, tool  # noqa: F401 - fixtures
+from tests.lab.apart.letter_fixtures import channel, needed_consumer, only, ours, polled, stock, tool  # noqa: F401
 
 pytestmark = pytest.mark.lab
 
@@ -37,6 +37,7 @@ def park(channel, names, *, rejects, expiration=None):
         channel.basic_publish(DEAD_LETTER, "", b"", channel.basic_get("work", auto_ack=True)[1])
 
 
+@only("operator ours", "operator stock")
 @pytest.mark.parametrize(("exchange", "rejects"), [("", True), ("", False), ("amq.fanout", True)])
 def test_parked_letters_return_to_their_consumers_queue_as_far_as_it_has_room(tool, channel, exchange, rejects):
     channel.queue_declare("work", durable=True, arguments=forwarding("", "wait") | {"x-max-length": 2})
@@ -55,6 +56,27 @@ def test_parked_letters_return_to_their_consumers_queue_as_far_as_it_has_room(to
     routes = {(sent.headers.get("x-retry-exchange", method.exchange), method.routing_key) for method, sent in received}
     assert (ids(received), routes) == (["a", "b"], {(exchange, "work")})
     assert (ids(drained(channel, DEAD_LETTER)), ready(channel, "audit")) == (["c"], 0)
+
+
+@only("library stock")
+@pytest.mark.parametrize(("exchange", "rejects"), [("", True), ("", False), ("amq.fanout", True)])
+def test_the_library_returns_parked_letters_once_their_consumer_runs(tool, channel, exchange, rejects):
+    channel.queue_declare("work", durable=True, arguments=forwarding("", "wait"))
+    channel.queue_declare("wait", durable=True, arguments=forwarding(exchange, "work") | {"x-message-ttl": 10})
+    channel.queue_declare("audit", durable=True)
+    channel.queue_bind("work", "amq.fanout")
+    park(channel, "ab", rejects=rejects)
+    channel.queue_bind("audit", "amq.fanout")
+
+    # Without a rejection in its history, --force would send a letter to the wait queue.
+    [why] = tool(Act.REPLAY, apply=True).left
+    assert why.startswith("queue work has no consumer")
+    assert (why == NEEDS_CONSUMER.format("wait", "work")) is not rejects
+
+    with consuming(tool, "work") as received:
+        assert not tool(Act.REPLAY, apply=True).left
+    routes = {(sent.headers.get("x-retry-exchange", method.exchange), method.routing_key) for method, sent in received}
+    assert (ids(received), routes, ready(channel, "audit")) == (["a", "b"], {(exchange, "work")}, 0)
 
 
 @pytest.mark.parametrize("route", [(DEAD_LETTER, ""), ("", DEAD_LETTER)])
@@ -125,7 +147,7 @@ def test_each_replay_reaches_a_rascal_handler_with_a_fresh_history(tool, channel
         if is_moved:  # as by a shovel, which leaves the history only in the headers
             channel.basic_publish(DEAD_LETTER, "", b"", channel.basic_get(DEAD_LETTER, auto_ack=True)[1])
 
-        assert tool(Act.REPLAY, apply=True).counts == {("work", "rejected"): 1}
+        assert tool(Act.REPLAY, apply=True, **polled(tool)).counts == {("work", "rejected"): 1}
         runs.append(as_rascal(channel, fails=fails))
         assert runs[-1] is not None
 
@@ -141,7 +163,7 @@ def test_another_header_named_rascal_is_replayed_unchanged(tool, channel, rascal
     channel.basic_reject(channel.basic_get("work")[0].delivery_tag, requeue=False)
     await_ready(channel, DEAD_LETTER, 1)
 
-    tool(Act.REPLAY, apply=True)
+    tool(Act.REPLAY, apply=True, **polled(tool))
 
     assert [sent.headers["rascal"] for _, sent in drained(channel, "work")] == [rascal]
 
@@ -155,8 +177,9 @@ def test_a_letter_with_its_own_ttl_returns_to_its_consumer_and_blocks_no_retry(t
     channel.queue_declare("wait", durable=True, arguments=forwarding("", "work"))
     park(channel, "a", rejects=False, expiration="10")
 
-    assert not tool(Act.REPLAY, apply=True).left
-    assert ids(drained(channel, "work")) == ["a"]
+    with needed_consumer(tool, "work") as received:
+        assert not tool(Act.REPLAY, apply=True).left
+    assert ids(received + drained(channel, "work")) == ["a"]
 
     retry_once_more(channel)
     await_ready(channel, "work", 1)
@@ -182,7 +205,7 @@ def test_a_letter_that_expired_while_its_consumer_was_down_returns_to_its_queue(
     channel.basic_publish("", "orders", b"", pika.BasicProperties(message_id="late", expiration="10"))
     await_ready(channel, DEAD_LETTER, 1)
 
-    assert not tool(Act.REPLAY, apply=True).left
+    assert not tool(Act.REPLAY, apply=True, **polled(tool)).left
     assert ids(drained(channel, "orders")) == ["late"]
 
 

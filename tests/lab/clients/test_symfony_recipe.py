@@ -86,8 +86,9 @@ def test_a_running_application_is_warned_and_then_follows_the_recipe(team):
 
     assert WARNING in team.dead_letters("show")
     assert WARNING in team.dead_letters("show", "--json")
-    notes = [line for line in team.dead_letters("replay").splitlines() if WARNING in line]
-    assert sorted(re.search(r"from queue (\w+)", note)[1] for note in notes) == ["mail", "messages"]
+    skipped = re.findall(rf"(\d+) would be skipped: {WARNING} rejected it in queue (\w+)", team.dead_letters("replay"))
+    assert sorted(queue for _, queue in skipped) == ["mail", "messages"]
+    assert sum(int(count) for count, _ in skipped) == FAILED_ATTEMPTS
 
     for worker in old.workers:
         worker.kill()
@@ -114,7 +115,7 @@ def test_a_job_that_fails_again_in_the_failure_transport_is_one_dead_letter(team
     team.expect_end(expected, {"dead-letter": len(TRANSPORTS)})
 
     team.fix_the_cause()
-    team.dead_letters("replay", "--yes")
+    team.dead_letters("replay", "--queue", "failed", "--force", "--yes")
     shop.run_failed_jobs()
     team.expect_end(expected + failed_for_good("done", "job"), {})
 
