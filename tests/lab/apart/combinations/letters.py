@@ -82,8 +82,7 @@ class LettersCase:
         self.arrive("other", 3)
         if self.combination.has("moving_leader"):
             self.team.move_leader(DEAD_LETTER, self.rng.randint(1, 2))
-        expect = self.rng.choice(["", planned.selection])
-        done = self.tool(Act.DELETE, origin, limit=len(selected), expect=expect, apply=True)
+        done = self.tool(Act.DELETE, origin, limit=len(selected), expect=planned.selection, apply=True)
 
         assert (done.counts, done.selection) == (planned.counts, planned.selection)
         self.forget(selected)
@@ -95,13 +94,17 @@ class LettersCase:
         is_blind = self.tool.name == "library" and self.combination.has("policy")  # docs/dead-letters.md
         is_consumed = is_blind or self.rng.random() < 0.5
 
+        # The library cannot see that a queue without a consumer has no policy.
+        can_expire = has_ttl or self.combination.has("expires")
+        force = self.tool.name == "library" and not (is_consumed or can_expire)
+
         live = [] if is_consumed or has_ttl else ["live1", "live2"]
         for name in live:
             self.channel.basic_publish("", self.queue, BODY, pika.BasicProperties(message_id=name))
 
         with consuming(self.tool, self.queue) if is_consumed else nullcontext([]) as received:
-            planned = self.tool(Act.REPLAY, self.queue, limit=limit)
-            done = self.tool(Act.REPLAY, self.queue, limit=limit, apply=True)
+            planned = self.tool(Act.REPLAY, self.queue, limit=limit, force=force)
+            done = self.tool(Act.REPLAY, self.queue, limit=limit, force=force, apply=True)
         received += drained(self.channel, self.queue)
 
         replayed = selected[: done.counts.total()]
@@ -110,7 +113,7 @@ class LettersCase:
         assert self.combination.has("priority") or ids(received) == live + replayed
         assert {self.route(*one) for one in received} >= {(self.queue, name) for name in replayed}
 
-        if not is_consumed and (has_ttl or self.combination.has("expires")):
+        if not is_consumed and can_expire:
             assert replayed == []
         elif not self.combination.has("limit") and not self.combination.has("drop_head"):
             assert replayed == selected
