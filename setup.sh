@@ -13,7 +13,7 @@ cd "$(dirname "$0")"
 
 readonly SYSTEMS="Debian 12 or 13, or Ubuntu 24.04"
 readonly LAB_PACKAGES=(debootstrap debian-archive-keyring systemd-container haproxy dnsmasq-base iproute2 util-linux e2fsprogs openssl nftables)
-readonly TEST_PACKAGES=(postgresql pgbouncer gpg gpg-agent) # tests start their own servers, and sign their own mirrors
+readonly TEST_PACKAGES=(postgresql pgbouncer gpg gpg-agent rpm) # tests start their own servers, and sign their own mirrors
 readonly PHP_PACKAGES=(php-cli php-amqp php-xml php-symfony-{amqp-messenger,messenger,framework-bundle,console,yaml})
 readonly JAVA_PACKAGES=(default-jdk-headless maven)
 readonly NFS_PACKAGES=(qemu-system-x86 socat kmod)

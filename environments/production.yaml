@@ -34,7 +34,7 @@ instance:
   # `rabbitmq-ec2 image --env production --take` pins the latest
 
 # Deployment mirrors these artifacts into the cluster's bucket, so replacing a node never depends on an upstream
-# server.
+# server. These pins age: `rabbitmq-ec2 versions --env production --take` pins the newest patches.
 versions:
   rabbitmq:
     # `make qualify ENV=production` tests these files without AWS. Support dates: docs/upgrades.md
@@ -42,19 +42,17 @@ versions:
     source: https://github.com/rabbitmq/rabbitmq-server/releases/download/v{version}/rabbitmq-server-{version}-1.el8.noarch.rpm
     signing_key: rabbitmq
   erlang:
-    # CVE-2026-42790 is fixed in 27.3.4.12. Open vulnerabilities and other series: docs/upgrades.md#erlang
+    # Vulnerabilities and other series: docs/upgrades.md#erlang
     # The el9 build needs OpenSSL 3.5, which Amazon Linux has from 2023.11.
     version: 27.3.4.19
     source: https://github.com/rabbitmq/erlang-rpm/releases/download/v{version}/erlang-{version}-1.el9.{arch}.rpm
     signing_key: rabbitmq
   consul:
-    # The community edition of 1.22 gets no more security fixes: they appear only in 2.0 and later, which is accepted
-    # but untested. See docs/upgrades.md#consul. The Business Source License (1.17+) permits internal use. The zip avoids
-    # the RPM's conflicting unit and sample configuration. Each version and architecture has its own checksum:
-    # https://releases.hashicorp.com/consul/1.22.7/consul_1.22.7_SHA256SUMS
-    version: 1.22.7
+    # The Business Source License (1.17+) permits internal use. The zip avoids the RPM's conflicting unit and sample
+    # configuration. Each version and architecture has its own checksum. See docs/upgrades.md#consul.
+    version: 2.1.0
     source: https://releases.hashicorp.com/consul/{version}/consul_{version}_linux_amd64.zip
-    sha256: fe25cecd8dd3552a8e5b0941cde1d79bb6004eac384aa45679dd1398f947201d
+    sha256: a9c9cdf1ed93bd29a9671b02e5433131f3f777bab16c076fcef712a2820bfe33
   signing_keys:
     rabbitmq:
       source: https://github.com/rabbitmq/signing-keys/releases/download/3.0/rabbitmq-release-signing-key.asc

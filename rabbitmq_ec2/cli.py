@@ -28,6 +28,9 @@ GROUPS = {
         ),
         "capacity": Command("operations.capacity.command:capacity", "Size instances and EFS, and estimate the cost."),
         "image": Command("operations.deploy.commands:image", "Compare the AMI with the latest, or pin the latest."),
+        "versions": Command(
+            "operations.versions.command:versions", "Find or pin the newest patches of RabbitMQ, Erlang and Consul."
+        ),
     },
     "Deploy": {
         "preflight": Command("operations.deploy.commands:preflight_", "Find what would make a deployment fail."),

@@ -26,7 +26,7 @@ def complete_versions(versions: dict[str, Any], defaults: dict[str, Any], instan
         if not isinstance(given, dict):
             continue
         own_source = "source" in given
-        version = given.setdefault("version", default["version"])
+        version = given.setdefault("version", _version_with(given.get("sha256")) or default["version"])
         portable = default["source"].replace("amd64", "{arch}") if architecture == "arm64" else default["source"]
         source = given.setdefault("source", portable)
         if source == DISTRIBUTION or not (isinstance(source, str) and isinstance(version, str)):
@@ -45,3 +45,8 @@ def complete_versions(versions: dict[str, Any], defaults: dict[str, Any], instan
             reason = f"{instance_type} is Graviton, for which Erlang's packages are not signed"
             remedy += " If that release has no aarch64 file, choose one that has. See docs/configuration.md#graviton."
         yield Violation(("versions", name, "sha256"), reason, remedy)
+
+
+def _version_with(checksum: object) -> str | None:
+    """The version of a known file. A mirror's settings that give only its checksum then outlast a new default."""
+    return next((url.split("/")[-2] for url, known in CHECKSUMS.items() if known == checksum), None)

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from rabbitmq_ec2.operations.clients.aws import Aws, none_if
 from rabbitmq_ec2.operations.errors import OperationError
+from rabbitmq_ec2.operations.file_lines import FileLines
 from rabbitmq_ec2.settings.checked_file import find
 from rabbitmq_ec2.settings.environment import LATEST_AMI_PARAMETER, Environment
 from rabbitmq_ec2.settings.instance_types import Architecture
-from rabbitmq_ec2.settings.text_file import encoding_of
 from rabbitmq_ec2.settings.yaml_document import Document
 
 NEWEST = LATEST_AMI_PARAMETER
@@ -89,24 +89,21 @@ class Images:
 def take(environment: Environment, image_id: str, directory: Path = Path("environments")) -> Path:
     """Writes the image into the environment's file and returns the file; every other byte of it stays as it is."""
     file = find(environment.name, directory)
-    content, places = file.read_bytes(), Document.read(file).lines
-    encoding = encoding_of(content)
-    if encoding in ("utf-16", "utf-32"):  # keep the byte order
-        encoding += "-le" if content.startswith(b"\xff") else "-be"
-    lines = content.decode(encoding).split("\n")
+    places = Document.read(file).lines
+    text = FileLines(file)
     number = places.get(("instance", "ami")) or places.get(("instance", "type"), 1)
-    line = lines[number - 1]
+    line = text.lines[number - 1]
     if ("instance", "ami") in places:
         pattern, new = r"(\bami: *[\"']?)(ami-[0-9a-f]+|null|~)", rf"\g<1>{image_id}"
     elif line.lstrip().startswith("type:"):
         pattern, new = r"^( +)type: *[\w.\"']+ *(?:#[^\r]*)?(\r?)$", rf"\g<0>\n\1ami: {image_id}\2"
     else:
         pattern, new = r"^instance: *\{", rf"\g<0>ami: {image_id}, "
-    lines[number - 1], changed = re.subn(pattern, new, line, count=1)
+    text.lines[number - 1], changed = re.subn(pattern, new, line, count=1)
     if not changed:  # an alias, or a value on a line of its own
         raise OperationError(
             f"{file}:{number} has a layout that cannot be edited safely, so it was not changed",
             f"Set instance.ami to {image_id} there.",
         )
-    file.write_bytes("\n".join(lines).encode(encoding))
+    text.write(file)
     return file

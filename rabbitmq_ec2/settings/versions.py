@@ -54,6 +54,12 @@ def file_url(source: str, version: str, architecture: Architecture) -> str:
     return source.replace("{version}", version).replace("{arch}", arm if architecture == "arm64" else x86)
 
 
+def checksums_url(url: str) -> str:
+    """Where HashiCorp lists the checksum of the file at `url`. Empty for a file that is not named as HashiCorp's."""
+    release = re.fullmatch(r"(.+)_linux_\w+\.zip", url)
+    return f"{release[1]}_SHA256SUMS" if release else ""
+
+
 def _source(value: str) -> str:
     if value == DISTRIBUTION:
         return value

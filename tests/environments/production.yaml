@@ -28,9 +28,9 @@ versions:
     source: https://github.com/rabbitmq/erlang-rpm/releases/download/v{version}/erlang-{version}-1.el9.{arch}.rpm
     signing_key: rabbitmq
   consul:
-    version: 1.22.7
+    version: 2.1.0
     source: https://releases.hashicorp.com/consul/{version}/consul_{version}_linux_amd64.zip
-    sha256: fe25cecd8dd3552a8e5b0941cde1d79bb6004eac384aa45679dd1398f947201d
+    sha256: a9c9cdf1ed93bd29a9671b02e5433131f3f777bab16c076fcef712a2820bfe33
   signing_keys:
     rabbitmq:
       source: https://github.com/rabbitmq/signing-keys/releases/download/3.0/rabbitmq-release-signing-key.asc

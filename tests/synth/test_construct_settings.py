@@ -25,6 +25,7 @@ NETWORK = {
     "vpc": {"import": {"id": "vpc-00000000", "cidr": "10.0.0.0/16", "subnets": SUBNETS}},
 }
 GRAVITON = {"type": "m7g.large"}
+CONSUL_1_22 = "fe25cecd8dd3552a8e5b0941cde1d79bb6004eac384aa45679dd1398f947201d"
 CONSUL = "https://releases.hashicorp.com/consul/{version}/consul_{version}_linux_{arch}.zip"
 
 
@@ -106,8 +107,8 @@ def test_graviton_needs_one_value_and_the_error_shows_how_to_pass_it():
     found = checked(instance=GRAVITON, **settings)
     erlang, consul = found.programs["erlang"], found.programs["consul"]
     assert (erlang.sha256, erlang.signing_key, warnings(found)) == ("a" * 64, None, {})
-    assert consul.url.endswith("/consul_1.22.7_linux_arm64.zip")
-    assert consul.sha256.startswith("db54c5fb")
+    assert consul.url.endswith("/consul_2.1.0_linux_arm64.zip")
+    assert consul.sha256.startswith("eb34b815")
 
 
 @pytest.mark.parametrize(
@@ -121,6 +122,14 @@ def test_graviton_needs_one_value_and_the_error_shows_how_to_pass_it():
 def test_arch_is_spelled_as_the_publisher_spells_it(instance, source, file):
     consul = {"version": "1.22.6", "source": source, "sha256": "b" * 64}
     assert checked(instance=instance, versions={"consul": consul}).programs["consul"].url.endswith(f"/{file}")
+
+
+@pytest.mark.parametrize(
+    "consul", [{"version": "1.22.7"}, {"source": "https://example.com/{version}.zip", "sha256": CONSUL_1_22}]
+)
+def test_a_construct_that_names_the_earlier_default_consul_or_its_checksum_keeps_it(consul):
+    program = checked(versions={"consul": consul}).programs["consul"]
+    assert (program.version, program.sha256) == ("1.22.7", CONSUL_1_22)
 
 
 def test_another_version_or_source_inherits_no_checksum():

@@ -12,25 +12,34 @@ import trustme
 import yaml
 
 from rabbitmq_ec2.custom_resources import artifact_mirror
+from rabbitmq_ec2.settings.profiles import HASHICORP_KEY
 from tests.lab.apart.publishers import Publishers
 from tests.lab.qualify import __main__ as command
 from tests.lab.qualify import releases
 from tests.lab.qualify.__main__ import BROKER_TESTS, CLUSTER, UPGRADE, Outcome, Site
+from tests.signers import signer
 from tests.unit.settings.environment_files import ARCHIVED, ENVIRONMENTS, changed
 
 RPM = artifact_mirror.RPM_MAGIC
-NEW_CONSUL = "consul_2.0.4_linux_amd64.zip"
+NEW_CONSUL = "consul_2.1.1_linux_amd64.zip"
+CHECKSUMS = "consul_2.1.1_SHA256SUMS"
 FILES = {
     "rabbitmq-server-4.3.8-1.el8.noarch.rpm": RPM,
     "erlang-27.3.4.19-1.el9.x86_64.rpm": RPM,
-    "consul_1.22.7_linux_amd64.zip": b"old",
+    "consul_2.1.0_linux_amd64.zip": b"old",
     "rabbitmq-release-signing-key.asc": b"key",
     "fingerprint": b"A" * 40,
 }
 
 
+@pytest.fixture(scope="module")
+def hashicorp():
+    with signer(has_subkey=True) as key:
+        yield key
+
+
 @pytest.fixture
-def upstream(tmp_path, monkeypatch):
+def upstream(tmp_path, monkeypatch, hashicorp):
     """Serves `tmp_path/files`. `tmp_path/production.yaml` names them."""
     files, authority = tmp_path / "files", trustme.CA()
     files.mkdir()
@@ -43,6 +52,9 @@ def upstream(tmp_path, monkeypatch):
     monkeypatch.setattr(command, "require_root", lambda: pytest.fail("it would start a lab"))
     with closing(Publishers(files, authority)) as publishers:
         monkeypatch.setattr(releases, "HASHICORP", publishers.url(""))
+        (files / "hashicorp.asc").write_bytes(hashicorp.public_key)
+        monkeypatch.setitem(HASHICORP_KEY, "source", publishers.url("hashicorp.asc"))
+        monkeypatch.setitem(HASHICORP_KEY, "fingerprint", hashicorp.fingerprint)
         settings = changed("production", {"versions": publishers.profile()})
         (tmp_path / "production.yaml").write_text(json.dumps(settings))
         yield files
@@ -60,7 +72,7 @@ def run(capsys, directory, *words):
         (["nowhere"], "no environment 'nowhere'"),
         (["production", "--rabbitmq=latest"], "not a version of three numbers"),
         (["production", "--rabbitmq=4.4"], "not a version of three numbers"),
-        (["production", "--consul=v2.0.4"], "versions.consul.version"),
+        (["production", "--consul=v2.1.1"], "versions.consul.version"),
         (["production", "--rabbitmq=4.2.9"], "Set RABBITMQ to a release of 4.3 or later"),
         (["production", "--rabbitmq=4.3.7"], "cannot be downgraded"),
         (["production", "--rabbitmq=4.5.0"], "can join a cluster of 4.4 only"),
@@ -78,9 +90,13 @@ def test_bad_input_is_refused_before_any_download(capsys, monkeypatch, words, me
     [
         ({}, ["--rabbitmq=4.3.9"], "4.3.9-1.el8.noarch.rpm cannot be downloaded: HTTP Error 404"),
         ({"erlang-27.3.4.19-1.el9.x86_64.rpm": b"<html>"}, [], "not an RPM package"),
-        ({"consul_1.22.7_linux_amd64.zip": b"changed"}, [], "has the SHA-256"),
-        ({NEW_CONSUL: b"new"}, ["--consul=2.0.4"], "consul_2.0.4_SHA256SUMS cannot be downloaded"),
-        ({NEW_CONSUL: b"new", "consul_2.0.4_SHA256SUMS": b"0 other.zip"}, ["--consul=2.0.4"], "expected a line in"),
+        ({"consul_2.1.0_linux_amd64.zip": b"changed"}, [], "has the SHA-256"),
+        ({NEW_CONSUL: b"new"}, ["--consul=2.1.1"], "consul_2.1.1_SHA256SUMS cannot be downloaded"),
+        (
+            {NEW_CONSUL: b"new", CHECKSUMS: b"0 other.zip", f"{CHECKSUMS}.sig": b"x"},
+            ["--consul=2.1.1"],
+            "no valid signature",
+        ),
     ],
 )
 def test_a_failed_download_is_no_verdict(capsys, upstream, files, words, message):
@@ -90,16 +106,19 @@ def test_a_failed_download_is_no_verdict(capsys, upstream, files, words, message
     assert (code, "download failed, so nothing was tested" in error, message in error) == (4, True, True), error
 
 
-def test_the_lines_for_the_environment_file_have_the_publishers_checksum_and_the_untested_series(upstream, tmp_path):
+def test_the_lines_for_the_environment_file_have_the_publishers_checksum_and_the_untested_series(
+    upstream, tmp_path, hashicorp
+):
     digest = hashlib.sha256(b"new").hexdigest()
     (upstream / NEW_CONSUL).write_bytes(b"new")
-    (upstream / "consul_2.0.4_SHA256SUMS").write_text(f"{'1' * 64}  other.zip\n{digest}  {NEW_CONSUL}\n")
+    (upstream / CHECKSUMS).write_text(f"{'1' * 64}  other.zip\n{digest}  {NEW_CONSUL}\n")
+    hashicorp.sign(upstream / CHECKSUMS)
     (upstream / "rabbitmq-server-4.4.1-1.el8.noarch.rpm").write_bytes(RPM)
-    current, candidate = releases.choose("production", {"rabbitmq": "4.4.1", "consul": "2.0.4"}, tmp_path)
+    current, candidate = releases.choose("production", {"rabbitmq": "4.4.1", "consul": "2.1.1"}, tmp_path)
     lines = releases.changes(current, releases.fetch(candidate, tmp_path / "downloads", print))
     assert yaml.safe_load("\n".join(lines))["versions"] == {
         "rabbitmq": {"version": "4.4.1", "allow_untested_series": "4.4"},
-        "consul": {"version": "2.0.4", "sha256": digest},
+        "consul": {"version": "2.1.1", "sha256": digest},
     }
 
 

@@ -38,7 +38,7 @@ def fetch_verified(fetcher: Fetcher, wanted: Artifact, runner: Runner) -> Path:
     key = fetcher.fetch(wanted.signing_key.key, wanted.signing_key.url) if wanted.signing_key else None
     fetched = fetcher.fetch(wanted.key, wanted.url)
     try:
-        _check(fetched, wanted, key, runner)
+        verify(fetched, wanted, key, runner)
     except Refusal:
         for wrong in filter(None, (fetched, key)):
             fetcher.discard(wrong)
@@ -46,7 +46,8 @@ def fetch_verified(fetcher: Fetcher, wanted: Artifact, runner: Runner) -> Path:
     return fetched.path
 
 
-def _check(fetched: Fetched, wanted: Artifact, key: Fetched | None, runner: Runner) -> None:
+def verify(fetched: Fetched, wanted: Artifact, key: Fetched | None, runner: Runner) -> None:
+    """As `fetch_verified`, for files that are on this host already. `key` is the file of the signing key."""
     checked = False
     if wanted.sha256:
         found = sha256(fetched.path)
@@ -84,6 +85,12 @@ def _check_signature(fetched: Fetched, key: SigningKey, key_file: Fetched, runne
 
 
 def _export(key: SigningKey, key_file: Fetched, scratch: Path, runner: Runner) -> str:
+    gpg = import_key(key, key_file, scratch, runner)
+    return must(runner, [*gpg, "--armor", "--export", key.fingerprint], limit=LIMIT_SECONDS) + "\n"
+
+
+def import_key(key: SigningKey, key_file: Fetched, scratch: Path, runner: Runner) -> list[str]:
+    """The gpg command for a new key ring with every key of that file. Raises Refusal unless `key` is among them."""
     home = scratch / "gnupg"
     home.mkdir(mode=0o700)
     gpg = ["gpg", "--homedir", str(home), "--batch", "--no-autostart", "--quiet"]
@@ -95,7 +102,7 @@ def _export(key: SigningKey, key_file: Fetched, scratch: Path, runner: Runner) -
             key_file.origin,
             "find out whether the publisher changed its key; if so, change it under versions.signing_keys",
         )
-    return must(runner, [*gpg, "--armor", "--export", key.fingerprint], limit=LIMIT_SECONDS) + "\n"
+    return gpg
 
 
 def primary_fingerprints(listing: str) -> list[str]:

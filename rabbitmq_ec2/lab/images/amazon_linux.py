@@ -36,7 +36,8 @@ PACKERS = ("createrepo-c", "gpg-agent", "patchelf")
 """Programs that make the RPMs. They are removed from the image."""
 
 BOTO3 = "1.33.6"
-"""What Amazon Linux 2023 has: https://docs.aws.amazon.com/linux/al2023/release-notes/all-packages.html"""
+"""Older than the 1.40.31 that Amazon Linux 2023 has had since October 2025, so the nodes use no API that it lacks:
+https://docs.aws.amazon.com/linux/al2023/release-notes/all-packages.html"""
 
 FILES = Path(__file__).parent / "amazon"
 REPOSITORY = Path("srv/repository")

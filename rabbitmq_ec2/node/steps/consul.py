@@ -7,6 +7,7 @@ from typing import Any
 
 from rabbitmq_ec2.cluster.consul import gossip_config, node_id
 from rabbitmq_ec2.cluster.errors import NotYet
+from rabbitmq_ec2.cluster.releases import numbers
 from rabbitmq_ec2.node.credentials import logins
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.files import Account, account, directory, write
@@ -21,6 +22,9 @@ same, because a majority may need it."""
 
 LOG_STORE_SINCE = (1, 15)
 """The first release that lets the store of raft's log be chosen. Older ones refuse a key that they do not know."""
+
+GRPC_TLS_SINCE = (1, 14)
+"""The first release whose servers listen on port 8503 unless told otherwise. Nothing here uses it."""
 
 
 def consul(boot: Attempt) -> None:
@@ -79,8 +83,10 @@ def node_config(host: Host) -> str:
         "advertise_addr": host.address,
         "retry_join": [f"provider=aws region={host.instance.region} {tag} addr_type=private_v4"],
     }
-    version = host.cluster.programs["consul"].version
-    if tuple(int(number) for number in version.split(".")) >= LOG_STORE_SINCE:
+    version = numbers(host.cluster.programs["consul"].version)
+    if version >= GRPC_TLS_SINCE:
+        document["ports"] = {"grpc_tls": -1}
+    if version >= LOG_STORE_SINCE:
         # The one that older releases have, which has been tried on a network file system. New directories would get
         # another since 1.20, whatever the documentation says (consul issue 21992).
         document["raft_logstore"] = {"backend": "boltdb"}

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from rabbitmq_ec2.cluster.releases import FIRST_WITHOUT_MNESIA, numbers, series
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import Violation
-from rabbitmq_ec2.settings.profiles import CHECKSUMS
-from rabbitmq_ec2.settings.versions import DISTRIBUTION, HASHICORP, file_url
+from rabbitmq_ec2.settings.profiles import AWS_VERSIONS, CHECKSUMS
+from rabbitmq_ec2.settings.versions import DISTRIBUTION, HASHICORP, checksums_url, file_url
 
 _DISCOVERY_FLOOR = (3, 13, 1)  # rabbitmq-server 10760 and 11045: with 3.13.0, discovery leaves nodes standalone
 _SERVER_FLOOR = (4, 0, 0)
@@ -29,6 +29,9 @@ _ERLANG: tuple[tuple[tuple[int, ...], tuple[int, ...], tuple[int, ...]], ...] = 
 
 # Releases that can hang on Erlang 28, each with the one whose notes list the fix (rabbitmq-server 17914).
 _BOOT_HANG_FIXED_IN = {"4.3.6": "4.3.8", "4.3.7": "4.3.8", "4.4.0": "4.4.1"}
+
+# RabbitMQ's RPMs of these lack the module httpd_util (erlang-rpm 158). The second is inferred from its date.
+_INCOMPLETE_ERLANG = ("27.3.4.14", "27.3.4.15")
 
 _FOREIGN_MACHINE = {"arm64": r"x86[_-]64|amd64", "x86_64": r"aarch64|arm64"}
 
@@ -117,6 +120,18 @@ def erlang_fits_the_server(environment: Environment) -> Iterator[Violation]:
             f"RabbitMQ {server} runs on Erlang {span}"
             + ("; 28 suits new clusters only, a running one cannot be upgraded to it" if erlang[:1] == (28,) else ""),
             f"Use a release from {span}.",
+        )
+
+
+def erlang_build_is_complete(environment: Environment) -> Iterator[Violation]:
+    """The management API can answer with a 404, which the probe and backups depend on."""
+    erlang = environment.versions.erlang
+    if erlang.version in _INCOMPLETE_ERLANG and erlang.source != DISTRIBUTION:
+        yield Violation(
+            ("versions", "erlang", "version"),
+            f"the RPM of Erlang {erlang.version} lacks httpd_util, so the management API fails where it should answer "
+            "with 404, and so do the nodes' probe and backups",
+            f"Use {AWS_VERSIONS['erlang']['version']} or later: `rabbitmq-ec2 versions --env ENV --take` pins one.",
         )
 
 
@@ -218,8 +233,7 @@ def checksum_remedy(url: str) -> str:
     if url in CHECKSUMS:
         return f"Set sha256 to {CHECKSUMS[url]}."
     if url.startswith(HASHICORP):
-        release, _, platform = url.rpartition("_linux_")
-        return f"Set sha256 to the checksum of linux_{platform} in {release}_SHA256SUMS."
+        return f"Set sha256 to the checksum of linux_{url.rpartition('_linux_')[2]} in {checksums_url(url)}."
     return f"Download {url}, verify it, and set sha256 to what `sha256sum` prints."
 
 
@@ -256,6 +270,7 @@ VERSION_RULES = (
     delayed_exchange_fits_the_server,
     plugin_is_of_the_servers_series,
     erlang_fits_the_server,
+    erlang_build_is_complete,
     consul_is_recent,
     distribution_is_emulated_only,
     every_file_is_proven,

@@ -1,4 +1,4 @@
-"""Part of the first step of `make qualify`: notes the guards that the nodes left out, for the verdict."""
+"""Part of the first step of `make qualify`: checks that the packages are complete, and notes the guards left out."""
 
 import json
 
@@ -11,6 +11,13 @@ from tests.lab.deployed import PROJECT, Lab, wait_until_ready
 pytestmark = pytest.mark.lab
 
 LEFT_OUT = "left-out.json"
+
+
+def test_the_management_api_answers_with_404_for_a_missing_object(lab: Lab) -> None:
+    """RabbitMQ writes that answer with a module that some Erlang packages lack. `has` raises on any other error."""
+    wait_until_ready(lab, lambda _: True)
+    assert not broker_of(lab.deployment).has("global-parameters/missing")
+    assert not broker_of(lab.deployment).has("no-such-path")
 
 
 def test_every_node_says_which_guards_it_left_out(lab: Lab) -> None:

@@ -13,6 +13,7 @@ from rabbitmq_ec2.custom_resources.protocol import RejectedError
 from rabbitmq_ec2.lab.images.amazon_linux import AMAZON_LINUX
 from rabbitmq_ec2.lab.images.image import ImageBuild, Recipe
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.versions.publishers import listed_checksum
 from rabbitmq_ec2.settings.checked_file import check, find
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.load import RULES, load_environment
@@ -73,7 +74,7 @@ def choose(name: str, wanted: Mapping[str, str], directory: Path) -> tuple[Versi
 def fetch(versions: Versions, directory: Path, report: Callable[[str], None]) -> Versions:
     """Download each file to its key below `directory`, and return `versions` with every checksum known.
 
-    The nodes check the signatures. Raises DownloadError.
+    The nodes check the packages' signatures. Raises DownloadError.
     """
     profile = versions.model_dump(exclude_none=True)
     for name, program in versions.programs(ARCHITECTURE).items():
@@ -83,9 +84,7 @@ def fetch(versions: Versions, directory: Path, report: Callable[[str], None]) ->
         if key := program.signing_key:
             _get(key.url, directory / key.key, report)
         if expected == UNKNOWN and program.url.startswith(HASHICORP):
-            url = f"{program.url.rpartition('_linux_')[0]}_SHA256SUMS"
-            words = _get(url, file.with_name("SHA256SUMS"), report).read_text(errors="replace").split()
-            expected = dict(zip(words[1::2], words[::2], strict=False)).get(file.name, f"a line in {url}")
+            expected = _listed_checksum(program.url, versions)
         elif expected == UNKNOWN:
             expected = sha256(file)
             report(f"nothing verifies {file.name}: compare its SHA-256 with the publisher's before you use it")
@@ -94,6 +93,13 @@ def fetch(versions: Versions, directory: Path, report: Callable[[str], None]) ->
             raise DownloadError(what, f"Compare the file and versions.{name}.sha256 with the publisher's checksum.")
         profile[name]["sha256"] = expected
     return Versions.model_validate(profile)
+
+
+def _listed_checksum(url: str, versions: Versions) -> str:
+    try:
+        return listed_checksum(url, versions)
+    except OperationError as error:
+        raise DownloadError(error.message, error.remedy) from error
 
 
 def _get(url: str, file: Path, report: Callable[[str], None]) -> Path:

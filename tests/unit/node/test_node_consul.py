@@ -72,6 +72,16 @@ def test_raft_keeps_its_log_as_in_the_lab_wherever_consul_lets_one_choose(
     assert json.loads(node_config(world.host())).get("raft_logstore") == store
 
 
+@pytest.mark.parametrize(
+    ("version", "ports"), [("1.13.9", None), ("1.14.0", {"grpc_tls": -1}), ("2.1.0", {"grpc_tls": -1})]
+)
+def test_the_grpc_listener_is_off_wherever_consul_has_one(version: str, ports: object, world: World) -> None:
+    cluster = cluster_of("local")
+    consul = replace(cluster.programs["consul"], version=version)
+    tell(world.paths, replace(cluster, programs={**cluster.programs, "consul": consul}))
+    assert json.loads(node_config(world.host())).get("ports") == ports
+
+
 # -- the agent's API ---------------------------------------------------------------------------------------------------
 
 

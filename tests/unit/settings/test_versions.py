@@ -161,7 +161,9 @@ REFUSED = [
         "versions.consul.source",
         "for amd64",
     ),
-    wrong("another version's checksum", {"versions.consul.version": "1.22.6"}, CONSUL_SHA256, "1.22.7_linux_amd64"),
+    wrong("another version's checksum", {"versions.consul.version": "1.22.6"}, CONSUL_SHA256, "2.1.0_linux_amd64"),
+    wrong("an Erlang without httpd_util", {ERLANG: "27.3.4.14"}, ERLANG, "lacks httpd_util"),
+    wrong("the next Erlang without httpd_util", {ERLANG: "27.3.4.15"}, ERLANG, "lacks httpd_util"),
     wrong(
         "another architecture's checksum",
         {
@@ -170,7 +172,7 @@ REFUSED = [
             **ERLANG_CHECKED_BY_HAND,
         },
         CONSUL_SHA256,
-        "1.22.7_linux_amd64",
+        "2.1.0_linux_amd64",
     ),
 ]
 
