@@ -55,11 +55,16 @@ class DelayedRetries:
         about = {"count": message.delivery_count + 1, "exchange": message.exchange, "routing-key": message.routing_key}
         headers = {**headers_to_copy(message), **{PREFIX + name: value for name, value in about.items()}}
         copy = copy_of(message, self.exchange, queue, {**headers, DELAY: int(seconds * 1000)})
-        # Nobody knows yet where it will go; some versions of the plugin return each mandatory message.
-        receipt = forward(self.publisher, replace(copy, mandatory=False))
-        if receipt.fate is not Fate.CONFIRMED:
-            log.warning("message %s is requeued to %s without delay: %s", message.id, queue, receipt.reason)
-        return receipt.fate is Fate.CONFIRMED
+        receipt = forward(self.publisher, copy)
+
+        # The copy is mandatory, so that the broker keeps it if the binding is gone when it is due. The archived
+        # rabbitmq_delayed_message_exchange stores such a message, and returns it all the same.
+        is_returned = receipt.fate is Fate.UNROUTABLE and receipt.reason.startswith("312 NO_ROUTE")
+        if receipt.fate is Fate.CONFIRMED or is_returned:
+            return True
+
+        log.warning("message %s is requeued to %s without delay: %s", message.id, queue, receipt.reason)
+        return False
 
 
 def restored(message: Message) -> Message:

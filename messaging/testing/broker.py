@@ -88,7 +88,11 @@ class FakeBroker:
             return Receipt(Fate.UNROUTABLE, problem)
         queues = self.bindings.get((message.exchange, message.routing_key), [self.elsewhere] if self.elsewhere else [])
         if not queues:
-            is_dropped = not message.mandatory and any(exchange == message.exchange for exchange, _ in self.bindings)
+            has_exchange = any(exchange == message.exchange for exchange, _ in self.bindings)
+            if "x-delay" in message.headers and not has_exchange:
+                return Receipt(Fate.UNROUTABLE, "404 NOT_FOUND")
+
+            is_dropped = has_exchange and not message.mandatory
             return Receipt(Fate.CONFIRMED) if is_dropped else Receipt(Fate.UNROUTABLE, "312 NO_ROUTE")
 
         for queue in queues:

@@ -8,6 +8,7 @@ import pytest
 
 from messaging.delayed_retries import DelayedRetries
 from messaging.message import Message
+from messaging.publishing import Fate, Outgoing, Publisher, Receipt
 from messaging.tests.bench import Bench, a_message, deposit
 from messaging.tests.fakes.amqp import AmqpServer
 from messaging.tests.fakes.tables import a_broker
@@ -123,6 +124,17 @@ def test_a_copy_that_is_not_confirmed_leaves_the_message_in_its_queue(bench: Ben
     decision = next(deliveries(bench, subject))
     assert decision.settlement is Settlement.TRY_AGAIN
     assert [message.delivery_count for message in bench.broker.queues["orders"]] == [1]
+
+
+def test_a_copy_is_mandatory_and_counts_as_stored_if_the_archived_plugin_returns_it(bench: Bench) -> None:
+    copies = []
+
+    def returned(_publisher: Publisher, copy: Outgoing) -> Receipt:
+        copies.append(copy)
+        return Receipt(Fate.UNROUTABLE, "312 NO_ROUTE")
+
+    assert DelayedRetries(bench.broker, "retries").accept(a_message("m1"), "orders", returned)
+    assert [copy.mandatory for copy in copies] == [True]
 
 
 def test_the_consumer_declares_exchange_and_binding_whenever_it_connects() -> None:
