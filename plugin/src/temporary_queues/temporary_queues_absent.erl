@@ -15,7 +15,7 @@
 -define(SKIPS, 20).
 %% Milliseconds for a peer's answer.
 -define(TIMEOUT, 1000).
-%% Records that are deleted at the same time, so that they share the metadata store's fsyncs.
+%% Records that are changed at the same time, so that they share the metadata store's fsyncs.
 -define(BATCH, 250).
 
 %% The checks that each absent node has yet to fail.
@@ -34,8 +34,19 @@ handle_call(_, _, Remaining) -> {reply, ok, Remaining, ?EVERY}.
 handle_cast(_, Remaining) -> {noreply, Remaining, ?EVERY}.
 
 -spec handle_info(term(), state()) -> {noreply, state(), timeout()}.
-handle_info(timeout, Remaining) -> {noreply, check_all(Remaining), ?EVERY};
-handle_info(_, Remaining) -> {noreply, Remaining, ?EVERY}.
+handle_info(timeout, Remaining) ->
+    release_exchanges(),
+    {noreply, check_all(Remaining), ?EVERY};
+handle_info(_, Remaining) ->
+    {noreply, Remaining, ?EVERY}.
+
+release_exchanges() ->
+    try
+        Due = lists:sublist(temporary_queues_exchanges:due(), ?BATCH),
+        concurrently(fun temporary_queues_exchanges:release/1, Due)
+    catch Class:Reason ->
+        logger:warning("Could not release an absent node's auto-delete exchanges: ~0P", [{Class, Reason}, 10])
+    end.
 
 check_all(Remaining) ->
     try
@@ -77,7 +88,11 @@ remove(Node, Queues) ->
     maybe
         false ?= lists:member(Node, nodes()),
         ok ?= temporary_queues_store:record_removal(Node, Batch),
-        Requests = [erpc:send_request(node(), temporary_queues_store, delete, [Q, ?INTERNAL_USER]) || Q <- Batch],
-        lists:foreach(fun erpc:receive_response/1, Requests),
+        concurrently(fun temporary_queues_exchanges:hold/1, temporary_queues_exchanges:of_queues(Batch)),
+        concurrently(fun(Q) -> temporary_queues_store:delete(Q, ?INTERNAL_USER) end, Batch),
         remove(Node, Rest)
     end.
+
+concurrently(Change, Items) ->
+    Requests = [erpc:send_request(node(), fun() -> Change(Item) end) || Item <- Items],
+    lists:foreach(fun erpc:receive_response/1, Requests).

@@ -9,6 +9,7 @@ from unittest import mock
 
 import pika
 
+from rabbitmq_ec2.lab.system import clean_environment
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
 from tests.lab.apart import brokers as plain
 from tests.lab.apart.wire_clients import CLOSED, SILENT, Mqtt, Stomp
@@ -45,14 +46,16 @@ receive declared -> ok after 20000 -> error(not_declared) end.
 
 
 @contextmanager
-def three_brokers(directory, cluster):
+def three_brokers(directory, cluster, disabled_flag=""):
     """With MQTT and STOMP."""
     text = plain.CONFIGURATION + (PROJECT / "userdata/rabbitmq/mqtt.conf").read_text()
     for protocol, base in {"mqtt": MQTT, "stomp": STOMP}.items():
         text += f"{protocol}.listeners.tcp.1 = 127.0.0.1:{(base + plain.PORTS * cluster) // 10}{{number}}\n"
 
     plugins = [NAME, "rabbitmq_mqtt", "rabbitmq_stomp"]
+    flags = {"RABBITMQ_FEATURE_FLAGS": f"-{disabled_flag}"} if disabled_flag else {}
     with (
+        mock.patch.object(plain, "clean_environment", lambda settings: clean_environment(settings | flags)),
         mock.patch.object(plain, "CONFIGURATION", text),
         plain.plain_brokers(plain.broker_image(), directory, 3, plugins=plugins, cluster=cluster) as brokers,
     ):
@@ -97,6 +100,13 @@ def queues(brokers, number=1):
     return {name.strip(" \n'") for name in names.strip("[]").split(",") if name}
 
 
+def exchanges(brokers, prefix):
+    """The names that begin with `prefix`, without it."""
+    found = brokers.evaluate("[binary_to_atom(element(4, Name)) || Name <- rabbit_exchange:list_names()].")
+    names = (name.strip(" \n'") for name in found.strip("[]").split(","))
+    return {name.removeprefix(prefix) for name in names if name.startswith(prefix)}
+
+
 def is_confirmed(channel, key):
     try:
         channel.basic_publish("amq.topic", key, b"x", pika.BasicProperties(delivery_mode=2))
@@ -106,17 +116,26 @@ def is_confirmed(channel, key):
 
 
 class Subscriber:
-    """An AMQP 0-9-1 consumer of a queue on its own broker, which is bound to `amq.topic`."""
+    """An AMQP 0-9-1 consumer of a queue on its own broker, which is bound to `amq.topic`.
 
-    def __init__(self, brokers, number, queue, key, flags):
+    `through` has the names and types of auto-delete exchanges between the two, which it declares first.
+    """
+
+    def __init__(self, brokers, number, queue, key, flags, through=()):
         port = brokers.port(plain.AMQP, number)
         self.connection = pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", port, heartbeat=0))
         self.queue = queue
         self.events = []
 
         channel = self.channel = self.connection.channel()
+        source = "amq.topic"
+        for exchange, kind in through:
+            channel.exchange_declare(exchange, kind, auto_delete=True)
+            channel.exchange_bind(exchange, source, key)
+            source = exchange
+
         channel.queue_declare(queue, **flags | {"arguments": flags.get("arguments", {}) | LOCAL})
-        channel.queue_bind(queue, "amq.topic", key)
+        channel.queue_bind(queue, source, key)
         channel.add_on_cancel_callback(lambda _: self.events.append("canceled"))
         channel.basic_consume(queue, lambda *_: self.events.append("served"), auto_ack=True)
 

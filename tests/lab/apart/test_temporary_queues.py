@@ -9,12 +9,14 @@ import pytest
 from rabbitmq_ec2.operations.status.absent_queues import absent_queue_warnings
 from tests.lab.apart.absent_nodes import (
     DURABLE,
+    MQTT,
     TEMPORARY,
     MqttSubscriber,
     StompSubscriber,
     Subscriber,
     cut_off,
     declare_over_amqp_10,
+    exchanges,
     frozen,
     is_confirmed,
     queues,
@@ -22,6 +24,7 @@ from tests.lab.apart.absent_nodes import (
     three_brokers,
 )
 from tests.lab.apart.test_queue_semantics import eventually, management
+from tests.lab.apart.wire_clients import Mqtt
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("temporary queues")]
 
@@ -32,10 +35,21 @@ timer:sleep(700),
 [{erlang:set_cookie(Node, brokers), net_adm:ping(Node)} || Node <- Peers].
 """
 
+LEAD_METADATA = """
+ra:transfer_leadership(ra_leaderboard:lookup_leader(rabbitmq_metadata), {rabbitmq_metadata, node()}),
+ok = rabbit_khepri:fence(30000).
+"""
+
 IS_ANNOUNCED = """
 [Creation] = [erpc:call(NODE, erlang, system_info, [creation])],
 temporary_queues_store:announcement(NODE) =:= {Creation, SCOPE}.
 """
+
+HELD = 'rabbit_khepri:get_many([temporary_queues, held_exchanges, <<"/">>, {if_name_matches, any, undefined}])'
+EXPIRE_HOLDS = f"{{ok, Held}} = {HELD}, [ok = rabbit_khepri:put(P, {{X, 0}}) || {{P, {{X, _}}}} <- maps:to_list(Held)]."
+
+CHAINS = {"exclusive": ["fanout"], "auto-delete": ["topic"], "not-durable": ["direct", "topic"]}
+"""For each kind of queue, the types of the auto-delete exchanges between `amq.topic` and it."""
 
 
 @pytest.fixture(scope="module")
@@ -93,6 +107,43 @@ def restart(brokers, number, parts_off=()):
     brokers.start(number)
     brokers.parts_off = ()
     brokers.wait()
+
+
+def subscribe_through_exchanges(brokers, number, key):
+    """All at the same time, because each may wait for its name."""
+
+    def subscribe(kind):
+        through = [(f"{key}-{kind}-{index}", its_type) for index, its_type in enumerate(CHAINS[kind])]
+        return Subscriber(brokers, number, f"{key}-{kind}", key, TEMPORARY[kind], through)
+
+    with ThreadPoolExecutor() as pool:
+        return dict(zip(CHAINS, pool.map(subscribe, CHAINS), strict=True))
+
+
+def check_auto_delete_exchanges(brokers, away):
+    """The subscribers of `moving` come to another node while theirs is away, and those of `left` never do."""
+    old = [subscribe_through_exchanges(brokers, 3, key) for key in ("moving", "left")]
+    declared = exchanges(brokers, "left-")
+    assert len(declared) == 4
+
+    with away:
+        moved = subscribe_through_exchanges(brokers, 2, "moving")
+        assert_served(brokers, "moving", moved)
+
+        eventually(lambda: "moving-" not in brokers.evaluate(f"{HELD}."), 15)
+        for subscriber in moved.values():
+            subscriber.channel.queue_delete(subscriber.queue)
+            subscriber.close()
+        assert exchanges(brokers, "moving-") == set(), "they outlast their last binding"
+
+        assert exchanges(brokers, "left-") == declared
+        assert brokers.api("GET", "exchanges/%2F/left-exclusive-0/bindings/source") == []
+        brokers.evaluate(EXPIRE_HOLDS)
+        eventually(lambda: not exchanges(brokers, "left-"), 15)
+        assert brokers.evaluate(f"{HELD}.") == "{ok,#{}}"
+
+    for by_kind in old:
+        assert outcomes(by_kind) == dict.fromkeys(CHAINS, "disconnected")
 
 
 def test_a_lost_nodes_temporary_queues_nack_nothing_and_free_their_names_but_durable_ones_stay(brokers, subscribe):
@@ -210,6 +261,29 @@ def test_nothing_is_deleted_while_one_peer_reaches_the_node_or_it_is_only_suspec
     assert_served(brokers, "suspect", there)
 
 
+def test_auto_delete_exchanges_stay_for_subscribers_that_move_and_no_longer(brokers):
+    check_auto_delete_exchanges(brokers, cut_off(brokers, 3, peers=(1, 2)))
+
+
+def test_no_request_waits_while_only_one_link_is_down(brokers):
+    owner = Subscriber(brokers, 3, "one-link", "one-link", TEMPORARY["exclusive"])
+    old = MqttSubscriber(brokers, 3, "one-link", "one-link", qos=1)
+    brokers.evaluate(LEAD_METADATA)
+
+    with cut_off(brokers, 3, peers=(2,)):
+        began = time.monotonic()
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="RESOURCE_LOCKED"):
+            Subscriber(brokers, 2, "one-link", "one-link", TEMPORARY["exclusive"])
+        with Mqtt(brokers.port(MQTT, 2)) as device:
+            device.connect("guest", "one-link")
+            device.subscribe("one-link")
+        assert time.monotonic() - began < 10
+
+    assert_served(brokers, "one-link", {"exclusive": owner})
+    owner.close()
+    old.close()
+
+
 def test_an_mqtt_subscriber_with_qos_0_moves_from_a_silent_node_without_a_wait(brokers):
     old = MqttSubscriber(brokers, 3, "moving", "moving", qos=0)
 
@@ -289,6 +363,36 @@ def test_a_client_gets_its_name_back_from_a_frozen_node_whose_subscribers_end_on
 
     assert outcomes(there) == dict.fromkeys(there, "disconnected")
     assert_served(brokers, "frozen", successors)
+
+
+@pytest.mark.drill
+def test_auto_delete_exchanges_stay_for_subscribers_that_move_from_a_frozen_node(brokers):
+    check_auto_delete_exchanges(brokers, frozen(brokers, 3))
+
+
+@pytest.mark.drill
+def test_a_request_waits_while_a_peer_still_has_its_connection_to_the_frozen_node(brokers):
+    old = Subscriber(brokers, 3, "early", "early", TEMPORARY["exclusive"])
+
+    with frozen(brokers, 3):
+        brokers.evaluate("erlang:disconnect_node(b3@localhost).", 2)
+        assert brokers.evaluate("lists:member(b3@localhost, nodes()).") == "true"
+        new = Subscriber(brokers, 2, "early", "early", TEMPORARY["exclusive"])
+
+    assert old.outcome() == "disconnected"
+    assert_served(brokers, "early", {"exclusive": new})
+    new.close()
+
+
+@pytest.mark.drill
+def test_auto_delete_exchanges_stay_and_go_before_the_feature_flag_that_has_the_store_delete_them(tmp_path):
+    """As after an upgrade from RabbitMQ 4.2."""
+    flag = "tie_binding_to_dest_with_keep_while_cond"
+
+    with three_brokers(tmp_path, cluster=38, disabled_flag=flag) as brokers:
+        eventually(lambda: is_announced(brokers, 3))
+        assert brokers.evaluate(f"rabbit_feature_flags:is_enabled({flag}).") == "false"
+        check_auto_delete_exchanges(brokers, cut_off(brokers, 3, peers=(1, 2)))
 
 
 @pytest.mark.drill
