@@ -22,6 +22,17 @@ class Key(NamedTuple):
     name: str = ""
 
 
+class Loss(NamedTuple):
+    """A login's connections to a virtual host that may still use rights which it no longer has."""
+
+    login: str
+    vhost: str
+    before: dict[str, str]
+    """The rights that it had."""
+    nodes: list[str]
+    """Where they are yet to be closed, by RabbitMQ node name."""
+
+
 @dataclass
 class Ledger:
     """The applied objects. If it is lost, they count as undeclared and stay; users are still known by their tag."""
@@ -35,6 +46,7 @@ class Ledger:
     problems: list[str] = field(default_factory=list)
     rolled_back: list[str] = field(default_factory=list)
     """Users whose secret seemed to hold a revoked value. Unlike a problem, that fails no deployment."""
+    losses: list[Loss] = field(default_factory=list)
 
     @classmethod
     def read(cls, table: Table) -> Ledger:
@@ -43,7 +55,9 @@ class Ledger:
             return cls()
         found = unpack(item["packed"])
         owned = {Key(*key) for key in found["owned"]}
-        return cls(owned, found["applied"], found["pending_versions"], found["problems"], found.get("rolled_back", []))
+        rolled_back = found.get("rolled_back", [])
+        losses = [Loss(*loss) for loss in found.get("losses", [])]
+        return cls(owned, found["applied"], found["pending_versions"], found["problems"], rolled_back, losses)
 
     def packed(self) -> str:
         """The stored form, which is equal for equal ledgers."""

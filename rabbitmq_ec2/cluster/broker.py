@@ -261,6 +261,13 @@ class Broker:
             raise _refusal("POST", path, answer)
         return bool(answer.body)
 
+    def close_connection(self, name: str) -> None:
+        """Close a client's connection unless it has ended. The statistics would not know one that is seconds old."""
+        path = f"connections/{quoted(name)}?{_NO_STATISTICS}"
+        answer = self._request("DELETE", f"/api/{path}", timeout=10)
+        if answer.status not in (204, 404):
+            raise _failure("DELETE", path, answer)
+
     def post_if_offered(self, path: str, body: Mapping[str, Any], timeout: float) -> dict[str, Any] | None:
         """The object that `/api/<path>` answers with; None if there is no such path."""
         answer = self._request("POST", f"/api/{path}", body=body, timeout=timeout)

@@ -35,6 +35,8 @@ class Run:
     problems: list[Problem] = field(default_factory=list)
     checkpoint: Callable[[], None] = lambda: None
     """Called before each attempt. It ends the pass by raising."""
+    save_ledger: Callable[[], None] = lambda: None
+    """Stores the ledger at once, for what must outlast an agent that is killed."""
     listed_routes: set[tuple[str, str, str]] = field(default_factory=set)
     """Virtual host, exchange and queue of the bindings that this pass has seen. Others may exist too."""
 

@@ -24,6 +24,7 @@ from rabbitmq_ec2.cluster.user_secrets import UserOrders, read_current, secret_n
 from rabbitmq_ec2.node.credentials.logins import Login, fetch_login, parse_login
 from rabbitmq_ec2.node.credentials.users import connections_of, copy_user, delete_user
 from rabbitmq_ec2.node.host import Host
+from rabbitmq_ec2.node.reconcile.lost_access import changing_access, finish_closing, impersonation
 from rabbitmq_ec2.node.reconcile.run import Run
 
 REREAD_SECONDS = 3600.0
@@ -60,11 +61,14 @@ class Users:
         run.ledger.pending_versions = []
         run.ledger.rolled_back = []
         self._secrets = {name: secret for name, secret in self._secrets.items() if name in run.declared.users}
-        if not run.declared.users:
-            return
+
         self._permissions = defaultdict(dict)
         for item in run.broker.get("permissions", list):
             self._permissions[item.pop("user")][item.pop("vhost")] = item
+        finish_closing(run)
+        if not run.declared.users:
+            return
+
         orders = self._orders.read()
         for name in run.declared.users:
             with run.attempt(user=name):
@@ -93,8 +97,9 @@ class Users:
             return
 
         for vhost in self._permissions[login].keys() - declared.permissions.keys():
-            run.broker.change("DELETE", f"permissions/{quoted(vhost)}/{quoted(login)}", None)
-            log.info("user %s: deleted permissions in %s", login, vhost)
+            with changing_access(run, login, {vhost: self._permissions[login][vhost]}, {}):
+                run.broker.change("DELETE", f"permissions/{quoted(vhost)}/{quoted(login)}", None)
+                log.info("user %s: deleted permissions in %s", login, vhost)
 
     def _apply(self, run: Run, name: str, order: Order | None, stored: str | None) -> None:
         for login in login_names(name):
@@ -174,12 +179,17 @@ class Users:
             wanted = {"password_hash": secret.password_hash, "hashing_algorithm": _SHA256}
         wanted["tags"] = [*user.tags, self._tag]
         if changed := [key for key, value in wanted.items() if found.get(key) != value]:
-            run.broker.change("PUT", f"users/{quoted(login)}", wanted)
-            self._found[login] = wanted
-            log.info("user %s: %s", login, f"updated {', '.join(changed)}" if found else "created")
+            before = dict.fromkeys(self._permissions[login], impersonation(found.get("tags", ())))
+            with changing_access(run, login, before, impersonation(user.tags)):
+                run.broker.change("PUT", f"users/{quoted(login)}", wanted)
+                self._found[login] = wanted
+                log.info("user %s: %s", login, f"updated {', '.join(changed)}" if found else "created")
         run.ledger.owned.add(_key(login))
         for vhost, permissions in user.permissions.items():
-            if self._permissions[login].get(vhost) != permissions:
+            live = self._permissions[login].get(vhost)
+            if live == permissions:
+                continue
+            with changing_access(run, login, {vhost: live} if live else {}, permissions):
                 run.broker.change("PUT", f"permissions/{quoted(vhost)}/{quoted(login)}", permissions)
                 log.info("user %s: set permissions in %s", login, vhost)
 
@@ -200,9 +210,11 @@ class Users:
         return not quiet.note(not connections_of(run.broker, login))
 
     def _revoke(self, run: Run, login: str) -> None:
-        delete_user(run.broker, login)
-        del self._found[login]
-        log.info("user %s: revoked", login)
+        # RabbitMQ closes a deleted user's connections itself, but not on a node that is away.
+        with changing_access(run, login, self._permissions[login], {}):
+            delete_user(run.broker, login)
+            del self._found[login]
+            log.info("user %s: revoked", login)
 
 
 def _key(login: str) -> Key:

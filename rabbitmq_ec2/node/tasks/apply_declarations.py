@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import hashlib
+from typing import Callable
 
 from rabbitmq_ec2.cluster.applied_objects import LEDGER, Key, Ledger
 from rabbitmq_ec2.cluster.declarations import REQUEST, Revision
 from rabbitmq_ec2.cluster.errors import Conflict, NotYet
 from rabbitmq_ec2.cluster.health import has_majority
-from rabbitmq_ec2.cluster.node_table import Item
+from rabbitmq_ec2.cluster.node_table import Item, Table
 from rabbitmq_ec2.cluster.rotation import PROPAGATION
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
@@ -57,15 +58,15 @@ class ApplyDeclarations:
             return False  # a deployment is between its two writes
         if revision.id != self._revision:
             self._begin(revision)
-        run = Run(broker, revision.declared, Ledger.read(host.table), checkpoint=self._stop_if_replaced)
+        ledger = Ledger.read(host.table)
+        run = Run(broker, revision.declared, ledger, checkpoint=self._stop_if_replaced)
+        run.save_ledger = _saver(ledger, host.table)
         self._checked_at = host.clock.monotonic()
-        before = run.ledger.packed()
         try:
             self._apply(run, revision, has_succeeded=request.get("problems") == [])
             run.ledger.problems = [problem.text for problem in run.problems[:MAX_PROBLEMS]]
         finally:
-            if (after := run.ledger.packed()) != before:
-                host.table.put(LEDGER, {"packed": after})
+            run.save_ledger()
         if "problems" not in request:
             self._answer(self._blocking(run))
         if run.problems:
@@ -139,3 +140,16 @@ class ApplyDeclarations:
         answer = {"problems": [problem.text for problem in problems[:MAX_PROBLEMS]]}
         # A newer request gets its own answer.
         self._host.table.try_update(REQUEST, put=answer, condition="#revision = :id", values={"id": self._revision})
+
+
+def _saver(ledger: Ledger, table: Table) -> Callable[[], None]:
+    """Returns a function that writes the ledger if it has changed."""
+    stored = ledger.packed()
+
+    def save() -> None:
+        nonlocal stored
+        if (packed := ledger.packed()) != stored:
+            table.put(LEDGER, {"packed": packed})
+            stored = packed
+
+    return save

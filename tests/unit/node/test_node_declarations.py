@@ -53,6 +53,8 @@ class Cluster:
             return Answer(200, self.listing(path))
         self.changes.append(f"{method} {path}")
         self.objects.pop(path, None)
+        if (method, kind) == ("DELETE", "users"):
+            self.objects = {key: one for key, one in self.objects.items() if one.get("user") != names[0]}
         if method != "DELETE":
             self.objects[path] = dict(zip(IDENTITY.get(kind, ["vhost", "name"]), names, strict=False)) | body
         return Answer(204, "")
@@ -62,8 +64,10 @@ class Cluster:
             return [{"name": f"rabbit@{name}", "running": True} for name in (NODE, *PEERS)]
         if path == "whoami":
             return {"name": "administrator"}
-        if path == "users/administrator/permissions":
-            return [one for one in self.listing("permissions") if one["user"] == "administrator"]
+        if path.startswith("users/") and path.endswith("/permissions"):
+            return [one for one in self.listing("permissions") if one["user"] == path.split("/")[1]]
+        if path.startswith("users/") and path in self.objects:
+            return dict(self.objects[path])
         return [dict(body) for key, body in self.objects.items() if f"{key}/".startswith(f"{path}/")]
 
     def passes(self, count=2):
