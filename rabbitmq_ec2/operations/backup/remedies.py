@@ -31,7 +31,7 @@ class Remedies:
 
     def command(self, scope: Scope, at: str, *flags: str, attempt: int = 1, dry_run: bool = False) -> str:
         """A shell command. It must end its line or its parenthesis, so that it can be copied."""
-        dry_run = dry_run or "--force" in flags  # it revives every deleted user and shovel
+        dry_run = dry_run or "--force" in flags  # it revives every deleted user, permission and shovel
         words = ["rabbitmq-ec2", "restore", *(word for word in self.options if not (dry_run and word == "--yes"))]
         named = [("--vhost", scope.vhost), *(("--queue", name) for name in scope.queues), ("--into", scope.into)]
         for option, value in [*named, ("--attempt", str(attempt) if attempt > 1 else None)]:
@@ -58,7 +58,8 @@ class Remedies:
         is_queue = section == "queues"
         part = scope.narrowed((finding.vhost, name)) if is_queue else replace(scope, vhost=finding.vhost or None)
         flags = ["--messages" if messages and (is_queue or not name) else "--definitions-only"]
-        if section == "users" or (section == "parameters" and name.startswith(("shovel ", "federation-upstream "))):
+        moves_messages = section == "parameters" and name.startswith(("shovel ", "federation-upstream "))
+        if section in ("users", "permissions") or moves_messages:
             flags.append("--force")
         return f"to use an earlier backup: {self.command(part, timestamp(earlier.time), *flags)}"
 

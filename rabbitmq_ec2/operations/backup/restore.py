@@ -74,10 +74,12 @@ def apply(
         with renewal:
             if plan.replay:
                 result.refused += _redeclare_expired(plan.replay, target, result.failed.append)
+            target.record_ungranted(plan.create)
             for section, items in plan.create.items():
                 # Again, because the plan may be minutes old.
                 safe, unsafe = spare_dead_letters(target, {section: items}, result.failed.append)
                 result.refused += unsafe + restore_definitions(target.broker, safe, progress, result.failed.append)
+            target.record_granted(plan.create, result.failed)
             if plan.replay and plan.replay.jobs:
                 _send(plan.replay, _routable(plan, plan.replay, result), target, result, mibps, say)
             if plan.replay:

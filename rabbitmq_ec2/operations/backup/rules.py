@@ -30,7 +30,7 @@ class Definition(Enum):
 def definition_rule(
     *, is_managed_user: bool, exists: bool, differs: bool, may_be_revoked: bool, force: bool
 ) -> Definition:
-    """`may_be_revoked`: it is a user, shovel or federation upstream that this cluster once had."""
+    """`may_be_revoked`: it is a user, permission, shovel or federation upstream that this cluster once had."""
     # Its password is in a secret, so the one in the backup may have been rotated out.
     if is_managed_user:
         return Definition.PRESENT if exists else Definition.UNDECLARED

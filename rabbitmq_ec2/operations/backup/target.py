@@ -40,6 +40,10 @@ _DELETING = {"expires", "message-ttl", "max-length", "max-length-bytes", "max-ag
 UNFINISHED = "global-parameters/internal_unfinished_restores"
 """The management API path that stores a list of Recovery under `recoveries`. It is not exported."""
 
+UNGRANTED = "global-parameters/internal_ungranted_permissions"
+"""Stores, under `permissions`, the virtual host and user of those that a restore still owes a virtual host that it has
+created. A repeat would take them for revoked. It is not exported."""
+
 NEW_CLUSTER = timedelta(days=7)
 """For this long, or until it has been restored, a cluster prefers its predecessor's backups and accepts messages."""
 
@@ -93,6 +97,8 @@ class Target:
         )
         begun = broker.get(UNFINISHED, dict)["value"]["recoveries"] if broker.has(UNFINISHED) else []
         self._unfinished = [record(Recovery, one) for one in begun if not self._has_ended(one["vhost"])]
+        owed = broker.get(UNGRANTED, dict)["value"]["permissions"] if broker.has(UNGRANTED) else []
+        self._ungranted: set[tuple[str, str]] = {(vhost, user) for vhost, user in owed}
         self.cluster_id = cluster_id(broker)
         self.unreadable: list[Finding] = []
         """Live objects that the broker cannot list."""
@@ -170,6 +176,21 @@ class Target:
         self.broker.change("PUT", RESTORED, {"value": self._restored})
         self._set_unfinished([one for one in self._unfinished if vhost not in (None, one.vhost)])
 
+    def record_ungranted(self, created: Definitions) -> None:
+        """Call it before these definitions are created, and `record_granted` afterwards."""
+        new = {vhost["name"] for vhost in created["vhosts"]}
+        self._set_ungranted(self._ungranted | _grants(one for one in created["permissions"] if one["vhost"] in new))
+
+    def record_granted(self, created: Definitions, failed: Collection[Entry]) -> None:
+        """From now on these permissions, and the live ones, count as revoked when they are missing."""
+        granted = (one for one in self.after(created)["permissions"] if ("permissions", one) not in failed)
+        self._set_ungranted(self._ungranted - _grants(granted))
+
+    def _set_ungranted(self, permissions: set[tuple[str, str]]) -> None:
+        if permissions != self._ungranted:
+            self.broker.change("PUT", UNGRANTED, {"value": {"permissions": sorted(permissions)}})
+            self._ungranted = permissions
+
     def compare(self, backup: Backup, saved: Definitions) -> Difference:
         """What the cluster lacks of `saved`, a part of the backup's definitions."""
         managed = {user["name"] for user in saved["users"] if is_managed(user) or self._logins(user["name"])}
@@ -216,10 +237,22 @@ class Target:
         return sorted({name, f"{name}-2", name.removesuffix("-2")} & self._managed)
 
     def _may_be_revoked(self, backup: Backup, section: str, item: Item) -> bool:
-        """Users and shovels that this cluster once had would regain access, or drain live queues."""
+        """Users, permissions and shovels that this cluster once had would give access back, or drain live queues.
+
+        A topic permission only restricts its user.
+        """
         if not (backup.cluster_id == self.cluster_id or self.was_restored(item.get("vhost"))):
             return False
-        return section == "users" or (moves_messages(item) and self.vhost(item["vhost"]) is not None)
+        if section == "users":
+            return True
+
+        if section == "permissions":
+            is_clusters_own = item["user"].removesuffix("-2") in USERS
+            if is_clusters_own or (item["vhost"], item["user"]) in self._ungranted:
+                return False
+
+        # What is missing with its whole virtual host was deleted with it.
+        return (section == "permissions" or moves_messages(item)) and self.vhost(item["vhost"]) is not None
 
     def _obstacle(self, section: str, item: Item) -> str:
         if section == "exchanges" and item["type"] not in self._exchange_types:
@@ -242,6 +275,10 @@ class Target:
 def moves_messages(item: Item) -> bool:
     """Whether a definition is a shovel or a federation upstream."""
     return item.get("component") in ("shovel", "federation-upstream")
+
+
+def _grants(permissions: Iterable[Item]) -> set[tuple[str, str]]:
+    return {(one["vhost"], one["user"]) for one in permissions}
 
 
 def _has_only_strings(item: Item) -> bool:

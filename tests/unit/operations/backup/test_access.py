@@ -31,14 +31,45 @@ def test_the_plan_and_the_result_list_every_permission_apart(cluster):
     at = delete_after_backup(cluster, permissions=[permission(name) for name in names])
     listed = "".join(f'  permissions: shop {name} (configure "", write "^a", read ".*")\n' for name in names)
 
-    planned = run_restore(at, "--from=backups").stdout
+    flags = at, "--from=backups", "--force", "--definitions-only"
+    planned = run_restore(*flags).stdout
     assert f"Will give access:\n{listed}" in planned
     assert planned.count("app00") == 1
     assert "nothing is missing" not in planned
     assert "Gave access" not in planned
 
-    assert f"Gave access:\n{listed}" in run_restore(at, "--from=backups", "--yes").stdout
-    assert "access" not in run_restore(at, "--from=backups", "--yes").stdout
+    assert f"Gave access:\n{listed}" in run_restore(*flags, "--yes").stdout
+    assert "access" not in run_restore(*flags, "--yes").stdout
+
+
+def test_a_revoked_permission_returns_only_with_force_but_a_topic_restriction_always(cluster, restore):
+    cluster.definitions["users"] = [user("contractor")]
+    restriction = {"vhost": "shop", "user": "contractor", "exchange": "events", "write": "", "read": "^eu"}
+    at = delete_after_backup(cluster, permissions=[permission("contractor")], topic_permissions=[restriction])
+
+    printed = run_restore(at, "--from=backups", "--definitions-only", "--yes").stdout
+    assert "permissions: shop contractor (it may have been deleted on purpose; --force restores it)" in printed
+    assert (cluster.definitions["permissions"], cluster.definitions["topic_permissions"]) == ([], [restriction])
+
+    assert restore(at, "--vhost=shop", "--force", "--yes").code == 0
+    assert cluster.definitions["permissions"] == [permission("contractor")]
+
+
+def test_the_permissions_of_a_deleted_virtual_host_return_with_it_even_in_a_repeat_but_only_once(
+    cluster, broker, restore
+):
+    cluster.definitions["users"] = [user("orders")]
+    at = delete_after_backup(cluster, vhosts=cluster.definitions["vhosts"], permissions=[permission("orders")])
+
+    broker.refused = {"permissions"}
+    assert restore(at, "--definitions-only", "--yes").code == 4
+    broker.refused = set()
+    assert restore(at, "--definitions-only", "--yes").code == 0
+    assert cluster.definitions["permissions"] == [permission("orders")]
+
+    cluster.definitions["permissions"] = []
+    assert restore(at, "--definitions-only", "--yes").code == 0
+    assert cluster.definitions["permissions"] == []
 
 
 def test_every_kind_of_access_is_named_without_its_secrets_unless_it_was_refused(cluster, broker, restore):
