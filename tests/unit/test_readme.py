@@ -18,6 +18,10 @@ def commands_up_to_synthesis():
     block = (PROJECT / "README.md").read_text().partition("```sh\n")[2].partition("```")[0]
     script, replaced = re.subn(r"cdk (bootstrap|deploy --all)", "cdk synth --quiet --no-notices", block)
     assert replaced == 2
+
+    # It would ask the publishers' own sites. tests/unit/operations/test_versions_command.py has a local one.
+    script = re.sub(r"(?m)^rabbitmq-ec2 versions .*\n", "", script)
+    assert "rabbitmq-ec2 versions" not in script
     return script.replace(" && ", "\n")  # `bash -e` ignores a failure before `&&`
 
 
