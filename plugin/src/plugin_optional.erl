@@ -21,7 +21,8 @@ features() ->
      {[safeguard_reports], "The crash report of a large process can exhaust the node's memory."},
      {[safeguard_watchdog], "A shared process that RabbitMQ has given up on stays down until the broker restarts."},
      {[source_connection_api], "A migration's preflight cannot say why a node does not reach the source."},
-     {[temporary_queues_absent, temporary_queues_guard, temporary_queues_names, temporary_queues_returned, temporary_queues_store],
+     {[temporary_queues_absent, temporary_queues_exchanges, temporary_queues_guard, temporary_queues_names,
+       temporary_queues_returned, temporary_queues_store],
       "An absent node's temporary queues nack publishes and keep their names until it is back."},
      {[vhost_budget, vhost_client_limits, vhost_retained_limit],
       "The teams' max_bytes, max_channels, max_consumers and limits on retained messages are not enforced."}].
