@@ -139,7 +139,8 @@ def restore(
         bool,
         typer.Option(
             "--force",
-            help="Include deleted users and shovels, and messages if --at selects another cluster's backup.",
+            help="Include deleted users, permissions and shovels, and messages if --at selects another cluster's "
+            "backup.",
         ),
     ] = False,
     yes: Yes = False,

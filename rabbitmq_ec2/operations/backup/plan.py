@@ -190,8 +190,9 @@ def _mention(plan: Plan, begun: Recovery, scope: Scope, remedies: Remedies, *, r
 
 
 def _seems_to_want_messages(plan: Plan, catalog: Catalog, target: Target, request: Request) -> bool:
-    """`--force --at` restores another cluster's messages. With this one's backup, it is for users and shovels only."""
-    is_for_access = plan.create["users"] or any(map(moves_messages, plan.create["parameters"]))
+    """`--force --at` restores another cluster's messages. With this one's backup, it is for access and shovels only."""
+    regrants = any(target.vhost(one["vhost"]) for one in plan.create["permissions"])
+    is_for_access = plan.create["users"] or regrants or any(map(moves_messages, plan.create["parameters"]))
     if is_for_access or not (target.force and request.at and request.scope.vhost):
         return False
     backup = next(message_backups(catalog, plan.definitions_from), None)
