@@ -32,7 +32,12 @@ from rabbitmq_ec2.operations.migrate.plan.progress import missing
 from rabbitmq_ec2.operations.migrate.plan.recognition import connections_by_service, lookalikes
 from rabbitmq_ec2.operations.migrate.plan.shared_users import unconfirmed_publishers
 from rabbitmq_ec2.operations.migrate.plan.waves import Wave
-from rabbitmq_ec2.operations.migrate.procedure.abort import inbound_relays, return_all, staying_on_target
+from rabbitmq_ec2.operations.migrate.procedure.abort import (
+    inbound_relays,
+    return_all,
+    staying_on_target,
+    unlisted_publishers,
+)
 from rabbitmq_ec2.operations.migrate.procedure.drain import Emptying
 from rabbitmq_ec2.operations.migrate.procedure.leftovers import close_aborted, close_verified, kept_streams, leftovers
 from rabbitmq_ec2.operations.migrate.procedure.run import Move, following_meanwhile, forward_intent, patiently
@@ -141,13 +146,16 @@ def abort(
     absent: Absent = None,
     keep: Annotated[
         list[str] | None,
-        typer.Option(metavar="NAME", help="A shovel or upstream that may go on delivering to the target. Repeatable."),
+        typer.Option(
+            metavar="NAME",
+            help="A shovel, upstream or unlisted client that may go on publishing on the target. Repeatable.",
+        ),
     ] = None,
     accept_expired: AcceptExpired = None,
 ) -> None:
     """Roll back all waves, the last one first, return the target's messages, and remove links and shovels.
 
-    No message is deleted. Exit code 1: something is left on the target, its own shovel or upstream can add more, or a
+    No message is deleted. Exit code 1: something is left on the target, a shovel, upstream or client can add more, or a
     queue has expired with its backlog.
     """
     migration, sides = open_sheet(sheet)
@@ -163,6 +171,7 @@ def abort(
 
     say = progress_to(False)
     left = return_all(migration, sides, Federation(migration, sides, say), say, keep or ())
+    left += unlisted_publishers(migration, sides, keep or ())
     left += [f"wave {wave.number} has left the source again" for wave in _not_on_source(sides, plan, absent)]
     _note(kept_streams(migration, sides.target))
     if left:

@@ -14,7 +14,7 @@ from rabbitmq_ec2.operations.migrate.clusters.view import Place, View, look
 from rabbitmq_ec2.operations.migrate.federate.federation import Federation
 from rabbitmq_ec2.operations.migrate.file.model import Migration
 from rabbitmq_ec2.operations.migrate.procedure.leftovers import full_queues, recount
-from rabbitmq_ec2.operations.migrate.procedure.unlisted_clients import unlisted_clients
+from rabbitmq_ec2.operations.migrate.procedure.unlisted_clients import unlisted_clients, without
 from rabbitmq_ec2.operations.migrate.shovel.directions import Intent, delay_queues
 from rabbitmq_ec2.operations.migrate.shovel.following import Follower
 from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovel, Shovels
@@ -36,18 +36,24 @@ def inbound_relays(migration: Migration, sides: Sides, kept: Collection[str] = (
 
 
 def staying_on_target(migration: Migration, sides: Sides) -> list[str]:
-    """Notes on the shovels, upstreams and publishers that a complete rollback leaves in the sheet's virtual hosts."""
+    """Notes on the shovels and upstreams that a complete rollback leaves in the sheet's virtual hosts."""
     vhosts = migration.vhosts()
-    notes = [
+    return [
         f"the target's {relay} stays. If it was moved from the source, return it ({MANUAL})"
         for relay in relays(sides.target.broker)
         if relay.vhost in vhosts or relay.may_deliver_to(vhosts)
     ]
 
-    publishers, _ = unlisted_clients(migration, sides.target, look(sides.target))
-    if publishers:
-        notes.append(f"clients that are not in the sheet publish on the target, and are not moved: {named(publishers)}")
-    return notes
+
+def unlisted_publishers(migration: Migration, sides: Sides, kept: Collection[str] = ()) -> list[str]:
+    """Describe the clients that can refill the target's queues, except those whose name, user or address is `kept`."""
+    publishers, _ = unlisted_clients(migration, sides.target, without(kept, migration, look(sides.target)))
+    if not publishers:
+        return []
+    return [
+        f"clients that are not in the sheet still publish on the target: {named(publishers)}. Point them at the "
+        "source. If one belongs on the target, pass its name or user to --keep"
+    ]
 
 
 def return_all(

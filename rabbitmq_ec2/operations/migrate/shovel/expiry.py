@@ -23,7 +23,7 @@ _EXPIRED = "expired "
 _LOSSES = {
     _EXPIRED: "expired on the source during the migration. Any backlog, and whatever was published to it there "
     "afterward, is lost",
-    target_expiry.EXPIRED: "expired on the target after it had received messages. Those that no consumer took are lost",
+    target_expiry.EXPIRED: "expired on the target, and may have held messages. Any that no consumer took are lost",
     link_expiry.EXPIRED: "expired on the source while its federation link was down. Queues that are bound only on the "
     "target have missed messages",
 }

@@ -51,8 +51,13 @@ class Shovel:
 
     @property
     def name(self) -> str:
-        """Of the shovel; the user that it has on the source is called so, too, with the virtual host."""
+        """Of the shovel, without PREFIX."""
         return f"{self.direction} {self.queue}"
+
+    @property
+    def user(self) -> str:
+        """Its login on the source, without PREFIX."""
+        return f"{self.vhost} {self.name}"
 
     def ends(self, source: T, target: T) -> tuple[T, T]:
         """The side that it empties, and the side that it fills."""
@@ -86,7 +91,7 @@ class Shovels:
 
     def is_intact(self, shovel: Shovel) -> bool:
         """Whether its user and its way into the destination queue still exist."""
-        return _user(shovel) in self.users() and self._inlets.is_open(shovel.place, shovel.direction)
+        return shovel.user in self.users() and self._inlets.is_open(shovel.place, shovel.direction)
 
     def has_inlet(self, shovel: Shovel) -> bool:
         """Whether it exists, and is refused if its destination is missing. The default exchange would drop messages."""
@@ -120,7 +125,7 @@ class Shovels:
                 self._target.broker.change("POST", "migration-shovels", identity)
 
         remove(self._target.broker, _path(shovel))
-        self._source.dismiss(_user(shovel))
+        self._source.dismiss(shovel.user)
         self._inlets.close(shovel.place, shovel.direction)
 
     def failures(self) -> dict[Shovel, str]:
@@ -145,17 +150,17 @@ class Shovels:
     def dismiss_idle_users(self) -> None:
         """A call that was killed between a shovel's user and the shovel leaves the user."""
         shovels = self.there()
-        for name in set(self.users()) - set(map(_user, shovels)):
+        for name in set(self.users()) - {shovel.user for shovel in shovels}:
             self._source.dismiss(name)
         self._inlets.close_unused((shovel.place, shovel.direction) for shovel in shovels)
 
     def _definition(self, shovel: Shovel, options: Options) -> dict[str, Any]:
         inlet = self._inlets.open(shovel.place, shovel.direction)
         if shovel.direction == "forward":
-            user = self._source.admit(_user(shovel), shovel.vhost, read=f"^{re.escape(shovel.queue)}$")
+            user = self._source.admit(shovel.user, shovel.vhost, read=f"^{re.escape(shovel.queue)}$")
         else:
             # Messages may name the user that published them. Only an impersonator may say another's name.
-            user = self._source.admit(_user(shovel), shovel.vhost, write=inlet.write, tags="impersonator")
+            user = self._source.admit(shovel.user, shovel.vhost, write=inlet.write, tags="impersonator")
 
         emptied, filled = shovel.ends(self._source.uri(user, shovel.vhost), inlet.local_uri)
         return {
@@ -174,10 +179,6 @@ class Shovels:
 
 def _path(shovel: Shovel) -> str:
     return f"parameters/shovel/{quoted(shovel.vhost)}/{quoted(PREFIX + shovel.name)}"
-
-
-def _user(shovel: Shovel) -> str:
-    return f"{shovel.vhost} {shovel.name}"
 
 
 def _options(definition: dict[str, Any]) -> Options | None:

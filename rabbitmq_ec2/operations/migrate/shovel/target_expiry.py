@@ -5,10 +5,11 @@ the ledger keeps what each queue held when it was last seen, and the counts that
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import astuple, dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
+from hashlib import sha256
 
 from rabbitmq_ec2.cluster import listings
 from rabbitmq_ec2.operations.migrate.clusters import queue_marks
@@ -44,6 +45,8 @@ class _Sighting:
     """Messages that its exchanges on the target had taken. None if that is unknown."""
     shoveled: int | None
     """Acknowledgments of the source's queue. None if no shovel brought its messages."""
+    shovel_channels: str
+    """A digest of their deliveries, which tells the shovel's share from that of consumers that have returned."""
 
     @property
     def entry(self) -> str:
@@ -76,6 +79,7 @@ class TargetExpiry:
         gone = self._gone(before, target)
         marked = queue_marks.mark(self._sides.target, expiring)
         shovels = Shovels(self._sides).there()
+        channels = self._shovel_channels(expiring)
         in_use = {*target.consumers, *self._early.fed_on(target), *(shovel.place for shovel in shovels)}
         in_use |= {place for place, seen in before.items() if seen.is_in_use} - gone
         only_copies = self._early.copied() - in_use
@@ -90,6 +94,7 @@ class TargetExpiry:
                 has_backlog=bool(target.messages[place]) and place not in only_copies,
                 published=self._published(place, target),
                 shoveled=_acknowledged(place, source) if has_shovel else None,
+                shovel_channels=channels.get(place, ""),
             )
             earlier = None if place in gone else before.get(place)
             if earlier and place not in only_copies and _may_lag(earlier, sighting, entries[earlier.entry], target):
@@ -109,8 +114,7 @@ class TargetExpiry:
 
     def _had_messages(self, seen: _Sighting, source: View, target: View) -> bool:
         place = (seen.vhost, seen.name)
-        was_shoveled = seen.shoveled is not None and seen.shoveled != _acknowledged(place, source)
-        if seen.has_backlog or was_shoveled:
+        if seen.has_backlog or self._was_shoveled(seen, source):
             return True
 
         # The originals of federated copies are on the source.
@@ -122,6 +126,27 @@ class TargetExpiry:
         if count is None or seen.published is None:
             return seen.is_in_use or has_publisher
         return count != seen.published
+
+    def _was_shoveled(self, seen: _Sighting, source: View) -> bool:
+        if seen.shoveled is None:
+            return False
+        if not self._sides.source.has_message_rates:
+            return True
+
+        place = (seen.vhost, seen.name)
+        was_idle = seen.shovel_channels == self._shovel_channels([place]).get(place)
+        return not was_idle and seen.shoveled != _acknowledged(place, source)
+
+    def _shovel_channels(self, places: Collection[Place]) -> dict[Place, str]:
+        """A digest for each queue whose shovel is connected to the source."""
+        by_user = {Shovel(*place, "forward").user: place for place in places}
+        found: dict[Place, list[tuple[str, int]]] = {}
+        for item in self._sides.source.broker.get("channels?columns=name,user,message_stats.deliver_get", list):
+            if place := by_user.get(item.get("user", "").removeprefix(PREFIX)):
+                deliveries = (item.get("message_stats") or {}).get("deliver_get", 0)
+                found.setdefault(place, []).append((item["name"], deliveries))
+
+        return {place: sha256(repr(sorted(channels)).encode()).hexdigest()[:8] for place, channels in found.items()}
 
     def _published(self, place: Place, target: View) -> int | None:
         vhost, _ = place

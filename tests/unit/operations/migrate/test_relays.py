@@ -120,11 +120,15 @@ def test_the_backlog_of_a_shovel_that_was_never_on_the_source_does_not_fail_an_a
     assert abort()[0] == 0
 
 
-def test_abort_names_another_brokers_shovel_that_publishes_on_the_target(pair):
-    connect(pair.target, user="partner", name="Shovel theirs", published=3)
+@pytest.mark.parametrize("name", ["Shovel theirs", "forgotten"])
+def test_abort_fails_while_an_unlisted_client_publishes_on_the_target(pair, name):
+    connect(pair.target, user="partner", name=name, published=3)
+    connect(pair.target, user="idle")
+
     code, said = abort()
-    assert code == 0
-    assert "are not moved: Shovel theirs (user partner)" in said
+    assert code == 1
+    assert f"still publish on the target: {name} (user partner). Point" in said
+    assert abort("--keep", "partner")[0] == 0
 
 
 @pytest.mark.parametrize(

@@ -92,6 +92,20 @@ def test_an_empty_queue_is_lost_only_if_it_was_filled_while_no_command_ran(pair,
     assert lost(pair) == (["q"] if count else [])
 
 
+@pytest.mark.parametrize("shovel", ["idle", "took some", "has reconnected"])
+def test_what_returned_consumers_take_on_the_source_is_no_loss(pair, shovel):
+    channel = {"name": "first", "user": "migration / forward q", "message_stats": {"deliver_get": 7}}
+    pair.source.lists["channels"] = [channel]
+    connect(pair.target, "q")
+    pair.follow()
+
+    pair.source.holds(queue("q", message_stats={"ack": 50}))
+    channel |= {"idle": {}, "took some": {"message_stats": {"deliver_get": 8}}}.get(shovel, {"name": "second"})
+    pair.target.holds()
+
+    assert lost(pair) == ([] if shovel == "idle" else ["q"])
+
+
 @pytest.mark.parametrize("uncounted", ["MQTT", "no rates"])
 @pytest.mark.parametrize("is_used", [False, True])
 def test_without_counts_only_an_unused_copy_may_expire(pair, uncounted, is_used):
