@@ -73,12 +73,17 @@ class Limits:
         def lowest(name: str) -> float:
             return min((each for each in values(name) if isinstance(each, int)), default=math.inf)
 
+        # Such a queue dead-letters its oldest messages, although the cluster's policy says reject-publish.
+        has_own_limit_and_exchange = {"x-max-length-bytes", "x-dead-letter-exchange"} <= arguments.keys()
+        asks_for_nacks = "x-overflow" in arguments or arguments.get("x-dead-letter-strategy") == "at-least-once"
+        drops_head = "drop-head" in values("overflow") or (has_own_limit_and_exchange and not asks_for_nacks)
+
         return cls(
             length=lowest("max-length"),
             size=lowest("max-length-bytes"),
             ttl_seconds=lowest("message-ttl") / 1000,
             expires=bool(values("expires")),
-            overflow="drop-head" if "drop-head" in values("overflow") else str(next(iter(values("overflow")), "")),
+            overflow="drop-head" if drops_head else str(next(iter(values("overflow")), "")),
             is_complete=policy is not None,
             dead_letter_exchange=next(map(str, values("dead-letter-exchange")), None),
             dead_letter_key=next(map(str, values("dead-letter-routing-key")), None),

@@ -153,5 +153,15 @@ def test_the_stricter_of_argument_and_policy_counts() -> None:
     assert Limits.of(arguments, policy) == Limits(length=5, ttl_seconds=0, overflow="drop-head", is_complete=True)
 
 
+@pytest.mark.parametrize(
+    ("asked", "overflow"), [({}, "drop-head"), ({"x-overflow": "reject-publish"}, "reject-publish")]
+)
+def test_a_replay_expects_no_nack_from_a_queue_that_dead_letters_its_overflow(
+    asked: dict[str, str], overflow: str
+) -> None:
+    arguments = {"x-max-length-bytes": 100, "x-dead-letter-exchange": "failed", **asked}
+    assert Limits.of(arguments, {"overflow": "reject-publish"}).overflow == overflow
+
+
 def test_an_empty_queue_is_no_trouble(server: AmqpServer) -> None:
     assert sweep(server, Act.REPLAY) == Outcome()
