@@ -35,6 +35,8 @@ class Forwarder:
         self._turn = threading.Lock()
         """One message is in flight at a time, because a return does not say which one it is about."""
         self._in_flight = Batch([])
+        self._returned: Receipt | None = None
+        """Of the message in flight. It counts once the confirm follows."""
         self._published = 0
         self._credit = 0
 
@@ -85,6 +87,7 @@ class Forwarder:
         self._credit -= 1
         self._published += 1
         self._in_flight = batch
+        self._returned = None
         self._channel.basic_publish(message.exchange, message.routing_key, message.body, properties, message.mandatory)
 
     def _refusal(self, properties: pika.BasicProperties) -> Receipt | None:
@@ -98,11 +101,12 @@ class Forwarder:
         return None
 
     def _on_returned(self, _channel: Any, method: Any, _properties: Any, _body: bytes) -> None:
-        self._in_flight.settle_rest(Receipt(Fate.UNROUTABLE, f"{method.reply_code} {method.reply_text}"))
+        self._returned = Receipt(Fate.UNROUTABLE, f"{method.reply_code} {method.reply_text}")
 
     def _on_confirm(self, frame: Any) -> None:
         if frame.method.delivery_tag != self._published:
             return  # it is about a message that has timed out
 
         is_taken = frame.method.NAME == "Basic.Ack"
-        self._in_flight.settle_rest(Receipt(Fate.CONFIRMED) if is_taken else Receipt(Fate.NACKED, "refused by a queue"))
+        confirmed = self._returned or Receipt(Fate.CONFIRMED)
+        self._in_flight.settle_rest(confirmed if is_taken else Receipt(Fate.NACKED, "refused by a queue"))

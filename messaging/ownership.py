@@ -100,12 +100,12 @@ def require_owner(trait: Trait, own: Collection[str], owners: Collection[str], *
     if set(own) <= set(owners):
         return
 
-    options = " ".join(f"--{trait}={shlex.quote(value)}" for value in sorted(own))
+    options = [f"--{trait}={value}" for value in sorted(own)]
+    command = shlex.join(["python", "-m", "messaging", "hand-over", *options])
     raise OwnershipError(
         f"the owner of {tables} is {described(trait, owners)}, but this process has {described(trait, own)}. Services "
         f"that share tables publish each other's events and skip each other's messages. {remedy}. If the tables are "
-        f"this service's, run `python -m messaging hand-over {options}` with its environment variables "
-        "(docs/messaging.md#table-ownership)"
+        f"this service's, run `{command}` with its environment variables (docs/messaging.md#table-ownership)"
     )
 
 

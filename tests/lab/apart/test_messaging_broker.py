@@ -2,10 +2,12 @@
 
 import threading
 import time
+from contextlib import closing
 from uuid import uuid4
 
 import pytest
 
+from messaging import DelayedRetries, Message, PikaPublisher
 from messaging.errors import RejectedError, UnavailableError
 from messaging.inbox import Outcome
 from messaging.publishing import Fate, Outgoing
@@ -120,6 +122,20 @@ def test_a_consumer_over_its_budget_works_off_its_backlog(brokers, caplog, error
     assert sorted(int(letter.message_id) for letter in letters) == list(range(0, 200, 5))
     routes = {(letter.headers["x-failed-exchange"], letter.headers["x-failed-routing-key"]) for letter in letters}
     assert routes == {("shop", "order.paid")}
+
+
+def test_a_retry_that_loses_its_binding_is_kept_and_one_without_an_exchange_is_refused(brokers):
+    client = new_team(brokers)
+    with closing(PikaPublisher([client.url], confirm_seconds=60)) as publisher, client.channel() as channel:
+        retries = DelayedRetries(publisher, "retry", (0.2,))
+        assert not retries.accept(Message("refused", b""), "orders")
+
+        channel.queue_declare("unroutable", durable=True)
+        retries.bind(channel, "orders")
+        channel.queue_unbind("orders", "retry", "orders")
+        assert retries.accept(Message("kept", b""), "orders")
+
+    assert [letter.message_id for letter in client.drain("unroutable", 1)] == ["kept"]
 
 
 def test_a_refusal_is_recognized_in_a_virtual_host_with_a_long_non_ascii_name(brokers):
