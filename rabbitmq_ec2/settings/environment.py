@@ -280,8 +280,8 @@ class Environment(Section):
     secrets: Secrets = Field(default_factory=Secrets, description="Automatic secret rotation.")
     messaging: Messaging | None = Field(
         default=None,
-        description="Tables for the messaging library (docs/messaging.md); `{}` uses the defaults. Omit it if "
-        "applications own their tables. Removing it later does not delete the stack.",
+        description="Tables for one service of the messaging library (docs/messaging.md); `{}` uses the defaults. "
+        "Omit it if applications own their tables. Removing it later does not delete the stack.",
     )
     iam: Iam = Field(default_factory=Iam, description="Extra managed policies and a permissions boundary.")
     kms_key_arn: KeyArn | None = Field(
