@@ -18,6 +18,7 @@ from aws_cdk import region_info
 
 from rabbitmq_ec2.cluster.configuration import BundleFile
 from rabbitmq_ec2.constructs import bundle
+from rabbitmq_ec2.constructs.bucket_owner import allow
 from rabbitmq_ec2.constructs.connection import Connection
 from rabbitmq_ec2.constructs.launch_tags import tag_specifications
 from rabbitmq_ec2.constructs.node import INSTANCE_JSON
@@ -152,11 +153,8 @@ class LoadClientStack(cdk.Stack):
             f"arn:{partition}:cloudformation:{environment.region}:{environment.account}:stack/{self.stack_name}/*"
         )
         statements = [
-            iam.PolicyStatement(
-                actions=["s3:GetObject"],
-                resources=[f"arn:{partition}:s3:::{asset.s3_bucket_name}/{asset.s3_object_key}"],
-            ),
-            iam.PolicyStatement(actions=["s3:GetObject", "s3:PutObject"], resources=[objects]),
+            allow(["s3:GetObject"], f"arn:{partition}:s3:::{asset.s3_bucket_name}/{asset.s3_object_key}"),
+            allow(["s3:GetObject", "s3:PutObject"], objects),
             iam.PolicyStatement(actions=["secretsmanager:GetSecretValue"], resources=[where.secret_arn]),
             *key_access(environment.region, "secretsmanager", environment.kms_key_arn, "kms:Decrypt"),
             iam.PolicyStatement(actions=["cloudformation:SignalResource"], resources=[this_stack]),

@@ -25,7 +25,6 @@ KEYS = "ROLE_KEYS"
 class Row:
     commands: list[str]
     actions: list[str]
-    """A name without a colon is that of an AWS managed policy."""
     resource: str
 
     def names(self, line):
@@ -85,27 +84,25 @@ def _resources(deployment):
         ],
         "the Region's vaults and recovery points": f"arn:aws:backup:{here}:*",
         "the role in `restore-role-arn`": parameter("restore-role-arn"),
+        "the role in `backup-reader-role-arn`": parameter("backup-reader-role-arn"),
+        "`function:<cluster>-rotation`": f"arn:aws:lambda:{here}:function:{cluster}-rotation",
+        "the CDK's asset bucket": "arn:aws:s3:::cdk-*",
         "the bucket in `restore-bucket`": bucket("restore-bucket"),
         "the backup buckets": bucket("backup-bucket"),
         "the artifact bucket and its objects": bucket("artifact-bucket"),
     }
 
 
-def _statements(row, resources):
-    if any(":" in action for action in row.actions):
-        return [{"Effect": "Allow", "Action": row.actions, "Resource": resources[row.resource]}]
-
-    from moto.iam.aws_managed_policies import aws_managed_policies_data  # megabytes
-
-    policies = [json.loads(aws_managed_policies_data)[name] for name in row.actions]
-    return [statement for policy in policies for statement in policy["Document"]["Statement"]]
-
-
 def assume_role(deployment, line, name):
     """Creates a role with only the rows of a command line. Returns the access key, secret and token of a session."""
     resources = _resources(deployment)
     granted = [row for row in rows() if row.commands == [EVERY] or row.names(line)]
-    policy = {"Version": "2012-10-17", "Statement": [one for row in granted for one in _statements(row, resources)]}
+    statements = [
+        {"Effect": "Allow", "Action": row.actions, "Resource": resources[row.resource]}
+        for row in granted
+        if row.actions
+    ]
+    policy = {"Version": "2012-10-17", "Statement": statements}
     trust = {"Effect": "Allow", "Principal": {"AWS": deployment.environment.account}, "Action": "sts:AssumeRole"}
 
     iam = deployment.aws._client("iam")

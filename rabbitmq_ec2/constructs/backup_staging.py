@@ -8,6 +8,7 @@ from aws_cdk import aws_lambda as lambda_
 from aws_cdk import aws_s3 as s3
 from constructs import Construct
 
+from rabbitmq_ec2.constructs.bucket_owner import allow
 from rabbitmq_ec2.constructs.function import function_log, function_role, invoke_on_schedule, python_function
 from rabbitmq_ec2.constructs.part import ClusterPart, acknowledge, key_access
 from rabbitmq_ec2.custom_resources import backup_staging as code
@@ -16,7 +17,7 @@ from rabbitmq_ec2.settings.backup import STAGING_MINUTE
 
 def staging_function(
     part: ClusterPart, source: s3.Bucket, staging: s3.Bucket, vault: str, resources: Sequence[str]
-) -> Construct:
+) -> tuple[Construct, iam.Role]:
     """It has the vault's name, which the alarms' stack imports anyway. `resources` are the ARNs in the backup plan."""
     environment, scope = part.environment_model, Construct(part, "BackupStaging")
     log_group = function_log(scope)
@@ -30,7 +31,7 @@ def staging_function(
     }
     in_namespace = {"StringEquals": {"cloudwatch:namespace": code.NAMESPACE}}
     statements = [
-        *(iam.PolicyStatement(actions=actions, resources=[arn]) for arn, actions in permissions.items()),
+        *(allow(actions, arn) for arn, actions in permissions.items()),
         iam.PolicyStatement(actions=["cloudwatch:PutMetricData"], resources=["*"], conditions=in_namespace),
         *key_access(environment.region, "s3", environment.kms_key_arn, "kms:Decrypt", "kms:GenerateDataKey"),
     ]
@@ -59,4 +60,4 @@ def staging_function(
         },
     )
     invoke_on_schedule(scope, "Schedule", function, target="staging", every="5 minutes")
-    return scope
+    return scope, role

@@ -15,6 +15,7 @@ from constructs import Construct
 from rabbitmq_ec2.cluster.backup.archive import DEFINITIONS, MESSAGES
 from rabbitmq_ec2.cluster.backup.state import CLUSTER_TAG, INTERVAL_TAG, RATE_TAG
 from rabbitmq_ec2.constructs.backup_staging import staging_function
+from rabbitmq_ec2.constructs.bucket_owner import allow, deny_other_owners
 from rabbitmq_ec2.constructs.node_storage import NodeStorage
 from rabbitmq_ec2.constructs.part import ClusterPart, acknowledge, key_access
 from rabbitmq_ec2.settings.backup import (
@@ -70,7 +71,7 @@ def _bucket(part: ClusterPart, id: str, removal: cdk.RemovalPolicy, rules: list[
         removal_policy=removal,
     )
     part.pin(bucket, id)
-    acknowledge(bucket, "S1", "Nodes cannot read it. To audit operators' reads, use CloudTrail data events.")
+    acknowledge(bucket, "S1", "Its policy restricts readers. To audit their reads, use CloudTrail data events.")
     return bucket
 
 
@@ -81,6 +82,10 @@ def _rule(superseded_days: int, *, prefix: str | None = None, current_days: int 
         noncurrent_version_expiration=cdk.Duration.days(superseded_days),
         abort_incomplete_multipart_upload_after=cdk.Duration.days(2),
     )
+
+
+def _bucket_access(bucket: s3.Bucket, *actions: str) -> iam.PolicyStatement:
+    return allow([f"s3:{action}" for action in actions], bucket.bucket_arn, bucket.arn_for_objects("*"))
 
 
 def backup_bucket(part: ClusterPart) -> s3.Bucket:
@@ -103,7 +108,7 @@ def staging_bucket(part: ClusterPart) -> s3.Bucket:
     return _bucket(part, "StagedBackups", cdk.RemovalPolicy.DESTROY, [rule])
 
 
-def restore_bucket(part: ClusterPart) -> s3.Bucket:
+def restore_bucket(part: ClusterPart) -> tuple[s3.Bucket, iam.Role]:
     """Creates the restore bucket and a role that restores into it.
 
     Every cluster has both: the recovery point may be another deployment's.
@@ -112,10 +117,7 @@ def restore_bucket(part: ClusterPart) -> s3.Bucket:
     bucket = _bucket(part, "RestoredBackups", cdk.RemovalPolicy.DESTROY, [_rule(1, current_days=RESTORED_DAYS)])
     key_actions = ("kms:Decrypt", "kms:DescribeKey", "kms:GenerateDataKey")
     statements = [
-        iam.PolicyStatement(
-            actions=[f"s3:{action}" for action in (*_READ_ACTIONS, *_RESTORE_ACTIONS)],
-            resources=[bucket.bucket_arn, bucket.arn_for_objects("*")],
-        ),
+        _bucket_access(bucket, *_READ_ACTIONS, *_RESTORE_ACTIONS),
         *key_access(environment.region, "s3", environment.kms_key_arn, *key_actions),
     ]
     role = iam.Role(
@@ -128,7 +130,7 @@ def restore_bucket(part: ClusterPart) -> s3.Bucket:
     acknowledge(role, f"IAM5[Resource::{objects}]", "A restore writes every object.")
     part.publish("restore-bucket", bucket.bucket_name, "S3 bucket into which `restore` puts a recovery point")
     part.publish("restore-role-arn", role.role_arn, "Role with which AWS Backup writes to the restore bucket")
-    return bucket
+    return bucket, role
 
 
 def backup_vault(part: ClusterPart) -> backup.CfnBackupVault:
@@ -149,19 +151,17 @@ def daily_plan(
     vault: backup.CfnBackupVault,
     data: NodeStorage,
     cleanup: Construct,
-) -> Construct:
+) -> tuple[Construct, list[iam.Role]]:
     """Copies the newest backups. Without message backups also the nodes' data: an inconsistent copy beats none.
 
-    `cleanup` empties the vault. Returns what writes to `staging`.
+    `cleanup` empties the vault. Returns what writes to `staging`, and the roles that read backups.
     """
     environment, plan = part.environment_model, backup.CfnBackupPlan
     copy_to, days = environment.backup.copy_vault_arn, environment.backup.retention_days
     resources = [staging.bucket_arn]
     statements = [
-        iam.PolicyStatement(
-            actions=[f"s3:{action}" for action in _RESTORE_ACTIONS],
-            resources=[bucket.bucket_arn, bucket.arn_for_objects("*")],
-        ),
+        _bucket_access(bucket, *_RESTORE_ACTIONS),
+        deny_other_owners(bucket.bucket_arn, staging.bucket_arn),
         iam.PolicyStatement(
             actions=["backup:DescribeBackupVault", "backup:CopyIntoBackupVault"],
             resources=[vault.attr_backup_vault_arn, *filter(None, [copy_to])],
@@ -208,4 +208,6 @@ def daily_plan(
     selection.node.add_dependency(cleanup)
     cleanup.node.add_dependency(role)
     part.publish("backup-role-arn", role.role_arn, "Role with which AWS Backup restores into the backup bucket")
-    return staging_function(part, bucket, staging, vault.ref, resources)
+
+    writer, staging_role = staging_function(part, bucket, staging, vault.ref, resources)
+    return writer, [role, staging_role]

@@ -11,6 +11,7 @@ from constructs import Construct
 
 from rabbitmq_ec2.cluster.metric_names import NAMESPACE
 from rabbitmq_ec2.cluster.protocols import target_group_prefix
+from rabbitmq_ec2.constructs.bucket_owner import allow, deny_other_owners
 from rabbitmq_ec2.constructs.part import acknowledge, key_access
 from rabbitmq_ec2.constructs.secrets import acknowledge_user_secrets, user_secrets_arn
 from rabbitmq_ec2.constructs.storage import Storage
@@ -39,6 +40,11 @@ def node_role(
     this_stack = f"arn:{partition}:cloudformation:{environment.region}:{environment.account}:stack/{stack.stack_name}/*"
     volumes = f"arn:{partition}:ec2:{environment.region}:{environment.account}:volume/*"
     bundles = f"arn:{partition}:s3:::{bundle_bucket.bucket_name}/*.tar"
+    # The CDK's default bucket is named for its owner. Another can be a central account's, and a bundle has a checksum.
+    if environment.account in bundle_bucket.bucket_name:
+        read_bundles = allow(["s3:GetObject"], bundles)
+    else:
+        read_bundles = iam.PolicyStatement(actions=["s3:GetObject"], resources=[bundles])
     statements = {
         "Discovery": [
             iam.PolicyStatement(
@@ -89,17 +95,15 @@ def node_role(
         "Artifacts": [
             # Every bundle, not today's only: while an update rolls, a node that has not been reached yet may die, and
             # its replacement still asks for the previous one.
-            iam.PolicyStatement(actions=["s3:GetObject"], resources=[bundles]),
-            iam.PolicyStatement(actions=["s3:GetObject"], resources=[f"{storage.artifact_bucket_arn}/artifacts/*"]),
+            read_bundles,
+            allow(["s3:GetObject"], f"{storage.artifact_bucket_arn}/artifacts/*"),
             # Without this a missing object is an error 403, and "not mirrored" looks like "not allowed".
-            iam.PolicyStatement(actions=["s3:ListBucket"], resources=[storage.artifact_bucket_arn]),
+            allow(["s3:ListBucket"], storage.artifact_bucket_arn),
         ],
         # Write-only: a node can neither read nor delete a backup.
         "Backups": [
-            iam.PolicyStatement(
-                actions=["s3:PutObject", "s3:AbortMultipartUpload"], resources=[f"{storage.backup_bucket_arn}/*.zip"]
-            ),
-            iam.PolicyStatement(actions=["s3:GetBucketTagging"], resources=[storage.backup_bucket_arn]),
+            allow(["s3:PutObject", "s3:AbortMultipartUpload"], f"{storage.backup_bucket_arn}/*.zip"),
+            allow(["s3:GetBucketTagging"], storage.backup_bucket_arn),
             *key_access(environment.region, "s3", environment.kms_key_arn, "kms:GenerateDataKey", "kms:Decrypt"),
         ],
         "Logs": [
@@ -130,6 +134,8 @@ def node_role(
             )
         ],
     }
+    if environment.iam.managed_policy_arns:
+        statements["BucketOwner"] = [deny_other_owners(storage.artifact_bucket_arn, storage.backup_bucket_arn)]
     if arns := environment.broker.secret_arns.values():
         # Secret.from_secret_name_v2 gives an ARN without the six random characters at its end.
         resources = [arn + suffix for arn in arns for suffix in ("", "-??????")]

@@ -14,6 +14,7 @@ from aws_cdk import aws_s3 as s3
 from constructs import Construct
 
 from rabbitmq_ec2.constructs.artifacts import empty_before_deletion, empty_copies_before_deletion
+from rabbitmq_ec2.constructs.backup_readers import restrict_readers
 from rabbitmq_ec2.constructs.backups import backup_bucket, backup_vault, daily_plan, restore_bucket, staging_bucket
 from rabbitmq_ec2.constructs.file_system import FileSystem
 from rabbitmq_ec2.constructs.node_storage import NodeStorage
@@ -48,11 +49,15 @@ class Storage(ClusterPart):
         self.backup_bucket_arn = self.backup_bucket.bucket_arn
         self.backup_bucket_arn_export = f"<{self.logical_id('Backups')}.Arn>"
         staging = staging_bucket(self)
-        cleanup = empty_copies_before_deletion(self, staging, restore_bucket(self))
+        restored, restore_role = restore_bucket(self)
+        services = [restore_role]
+        cleanup = empty_copies_before_deletion(self, staging, restored)
         vault_cleanup = empty_before_deletion(self, self.artifact_bucket, self.backup_bucket, self.backup_vault)
         if settings.backups:
-            writer = daily_plan(self, self.backup_bucket, staging, self.backup_vault, self.data, vault_cleanup)
+            writer, roles = daily_plan(self, self.backup_bucket, staging, self.backup_vault, self.data, vault_cleanup)
             writer.node.add_dependency(cleanup)  # so it is deleted first, and cannot refill the bucket
+            services += roles
+        restrict_readers(self, [self.backup_bucket, staging, restored], services)
 
         self.data.publish()
         self.publish(

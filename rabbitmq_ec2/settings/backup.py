@@ -21,6 +21,12 @@ RESTORED_DAYS = 7
 FILE_SYSTEM_DAYS = 35
 """The least retention of the file system's recovery points: that of EFS's automatic backups."""
 
+READER_STATEMENT = "BackupReader"
+"""The `Sid` of the statement in a backup bucket's policy that names its reader role."""
+
+READER_TAG = "rabbitmq-backup-reader"
+"""A role or user whose tag has the cluster's name as its value can read backups without assuming the reader role."""
+
 VaultArn = Annotated[
     str,
     Shape(

@@ -17,6 +17,7 @@ from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.backup.create import create_backup
 from rabbitmq_ec2.operations.backup.plan import Request, make_plan
+from rabbitmq_ec2.operations.backup.reader import open_catalog
 from rabbitmq_ec2.operations.backup.scope import Scope
 from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.backup.target import Target
@@ -86,7 +87,7 @@ def fill(channel):
 
 
 def newest(lab):
-    catalog = Catalog(lab.deployment.aws.s3, [lab.deployment.parameter("backup-bucket")])
+    catalog = open_catalog(lab.deployment, [lab.deployment.parameter("backup-bucket")])
     return next(catalog.newest_first(kind=MESSAGES))
 
 
@@ -117,7 +118,8 @@ def command(lab, *arguments):
 
 
 def download(lab):
-    return lab.deployment.aws.s3.get_object(**newest(lab).location)["Body"].read()
+    backup = newest(lab)
+    return backup._s3.get_object(**backup.location)["Body"].read()
 
 
 @contextmanager

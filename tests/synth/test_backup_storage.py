@@ -16,7 +16,7 @@ from rabbitmq_ec2.lab.emulator.cloudwatch import alarms, services
 from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT
 from rabbitmq_ec2.lab.emulator.s3 import expire_versions
 from rabbitmq_ec2.node.backup.upload import upload
-from rabbitmq_ec2.operations.backup.catalog import Catalog
+from rabbitmq_ec2.operations.backup.reader import open_catalog
 from rabbitmq_ec2.operations.backup.vault import fetch_recovery_point
 from rabbitmq_ec2.operations.capacity import prices
 from rabbitmq_ec2.operations.capacity.backups import copies
@@ -67,12 +67,15 @@ class Cluster:
             file.write(b"backup")
 
     def days_in(self, bucket):
-        return [one.time.day for one in Catalog(self.aws.s3, [bucket]).newest_first()]
+        return [one.time.day for one in open_catalog(self.deployment, [bucket]).newest_first()]
+
+    @property
+    def deployment(self):
+        endpoint = {"aws_endpoint": f"http://localhost:{self.aws.port}"}
+        return Deployment(self.synthesis.environment.model_copy(update=endpoint))
 
     def fetch(self, at=None):
-        endpoint = {"aws_endpoint": f"http://localhost:{self.aws.port}"}
-        deployment = Deployment(self.synthesis.environment.model_copy(update=endpoint))
-        return self.days_in(fetch_recovery_point(deployment, at, None, print))
+        return self.days_in(fetch_recovery_point(self.deployment, at, None, print))
 
     def call(self, now):
         """The function, under its role, as its schedule calls it. Returns why it failed."""
@@ -156,8 +159,8 @@ def test_staging_copies_once_a_day_in_parts_and_follows_deletions(aws, cluster, 
     where, large = {"Key": "messages/new.zip"}, bytes(range(256)) * 25_000
     aws.s3.put_object(Bucket=cluster.bucket, **where, Body=large, Metadata={"started": "2026-01-03T00:00:00Z"})
     assert [staged_at(minutes) for minutes in (284, 285, 9999)] == [[2, 1], [3, 2, 1], [3, 2, 1]]
-    staged = aws.s3.get_object(Bucket=cluster.staging, **where)
-    assert (staged["Body"].read() == large, staged["ETag"][-3:]) == (True, '-2"')
+    staged = s3_backends[ACCOUNT]["aws"].get_object(cluster.staging, where["Key"])
+    assert (staged.value == large, staged.etag[-3:]) == (True, '-2"')
 
     aws.s3.delete_object(Bucket=cluster.bucket, Key="messages/old.zip")
     staged_at(9999)

@@ -39,7 +39,8 @@ from rabbitmq_ec2.node.machine.paths import Paths
 from rabbitmq_ec2.node.tasks.publish_metrics import PublishMetrics
 from rabbitmq_ec2.node.tasks.tag_volume import TagVolume
 from rabbitmq_ec2.operations import artifacts
-from rabbitmq_ec2.operations.backup.catalog import Catalog, find_buckets
+from rabbitmq_ec2.operations.backup.catalog import find_buckets
+from rabbitmq_ec2.operations.backup.reader import open_catalog
 from rabbitmq_ec2.operations.backup.vault import fetch_recovery_point
 from rabbitmq_ec2.operations.capacity import cloudwatch
 from rabbitmq_ec2.operations.clients import aws as operators_aws
@@ -49,6 +50,7 @@ from rabbitmq_ec2.operations.clients.stacks import all_stacks
 from rabbitmq_ec2.operations.clients.table import NodeTable
 from rabbitmq_ec2.operations.errors import OperationError
 from rabbitmq_ec2.operations.file_system import differences
+from rabbitmq_ec2.operations.image import Images
 from rabbitmq_ec2.operations.loadtest.cloudwatch import _size
 from rabbitmq_ec2.operations.logs import Search, begin, read
 from rabbitmq_ec2.operations.maintenance.repair import HeldLock, break_lock, order_rebuild
@@ -61,10 +63,11 @@ from rabbitmq_ec2.replacement.templates import Template, Templates
 from rabbitmq_ec2.settings.efs import ExistingFileSystem
 from rabbitmq_ec2.settings.environment import Environment
 from tests.operator_roles import EVERY, OPERATIONS, assume_role, rows
+from tests.releases import PROJECT
 from tests.synth.emulated_cluster import deploy, granted, spare
 from tests.synth.synthesis import Synthesiser, load
 from tests.unit.lab.emulated_aws import REGION, EmulatedAws
-from tests.unit.lab.vaults import add_point
+from tests.unit.lab.vaults import add_point, take_name
 
 Refusals = Callable[[Callable[[Any], object], Any], set[str]]
 
@@ -313,7 +316,7 @@ def find_backups(deployment):
     """The search reads tags only where an earlier deployment has left a bucket."""
     buckets = find_buckets(deployment, lambda _: None)
     deployment.aws.s3.get_bucket_tagging(Bucket=buckets[0])
-    Catalog(deployment.aws.s3, buckets).first_seen()
+    open_catalog(deployment, buckets).first_seen()
 
 
 def read_password(user):
@@ -351,7 +354,7 @@ def operator(aws: EmulatedAws, synthesised: Synthesiser) -> Callable[[str], Depl
         add_point(aws, datetime(year, 1, 1, tzinfo=UTC), ["messages/x.zip"], known.parameter("backup-vault"))
 
     clients = {}
-    for command in (*COMMANDS, "preflight", "deploy"):
+    for command in (*COMMANDS, "preflight", "image", "deploy"):
         clients[command] = operators_aws.Aws(environment)
         clients[command]._session = Session(*assume_role(known, command, role_name(command)), region_name=REGION)
     return lambda command: Deployment(environment, clients[command])
@@ -375,6 +378,19 @@ def test_preflight_can_make_every_check_with_its_rows(operator):
     assert [finding.what for finding in report.findings if finding.severity == "unknown"] == []
 
 
+def test_the_rows_of_preflight_have_every_call_in_its_source():
+    """Many checks run only with certain settings."""
+    source = "".join(path.read_text() for path in (PROJECT / "rabbitmq_ec2/operations/preflight").glob("*.py"))
+    calls = {name.replace("_", "") for name in re.findall(r'[."]((?:describe|get|list)_\w+)[(",]', source)}
+    granted = [row for row in rows() if row.commands == [EVERY] or row.names("preflight")]
+    actions = {action.partition(":")[2].lower() for row in granted for action in row.actions}
+    assert calls - actions == {"getcalleridentity", "getpaginator"}
+
+
+def test_image_can_find_the_newest_with_its_rows(operator, refusals):
+    assert refusals(lambda images: images.newest("arm64"), Images(operator("image").aws)) == set()
+
+
 def test_deploy_needs_list_stacks_to_describe_all_stacks(operator, refusals):
     def refused(_):
         return refusals(all_stacks, operator("deploy").aws)
@@ -392,3 +408,14 @@ def test_the_table_of_permissions_names_none_that_its_commands_do_not_need(opera
             work = partial(refused_in, command, operator, refusals)
             unneeded |= dict.fromkeys(spare(role, set(row.actions), lambda _, work=work: work()), command)
     assert unneeded == {}
+
+
+def test_a_node_uses_no_bucket_that_another_account_has_taken(node, aws):
+    """This test is last, because it gives the buckets away."""
+    instance = node.host.instance
+    take_name(aws, instance.backup_bucket)
+    take_name(aws, instance.artifact_bucket, {"artifacts/x": b"x"})
+
+    for action in ("s3:PutObject", "s3:GetBucketTagging", "s3:ListBucket"):
+        with pytest.raises(ClientError, match="AccessDenied"):
+            CALLS[action](node)

@@ -18,7 +18,7 @@ from moto.backup.models import BackupBackend, backup_backends
 from moto.backup.responses import BackupResponse
 from moto.core.common_models import CloudFormationModel
 from moto.iam.models import iam_backends
-from moto.s3.models import FakeBucket, FakeKey, s3_backends
+from moto.s3.models import FakeBucket, FakeKey
 
 from rabbitmq_ec2.lab.emulator import backup_snapshots
 from rabbitmq_ec2.lab.emulator.cloudformation.resources import Resource
@@ -170,7 +170,7 @@ class _Run:
         return []
 
     def _objects(self, job: dict[str, Any], vault: str) -> list[Version]:
-        bucket = s3_backends[ACCOUNT]["aws"].buckets.get(self.resource.rpartition(":")[2])
+        bucket = actions.find_bucket(self.resource.rpartition(":")[2])
         if not (bucket and bucket.is_versioned and is_allowed(self.region, self.role, "s3:ListBucket", bucket)):
             job |= {"State": "FAILED", "StatusMessage": "The bucket is missing, unversioned or cannot be listed."}
             return []
@@ -224,9 +224,8 @@ def require(region: str, role: str, action: str, resource: actions.Resource) -> 
 
 def is_allowed(region: str, role: str, action: str, bucket: FakeBucket, key: str = "") -> bool:
     """Whether a job's role may do this to a bucket, or to one of its objects."""
-    policy = bucket.policy.decode() if bucket.policy else None
     try:
-        require(region, role, action, actions.Resource(f"{bucket.arn}/{key}" if key else bucket.arn, policy))
+        require(region, role, action, actions.s3_resource(bucket.name, key))
     except Refused:
         return False
     return True

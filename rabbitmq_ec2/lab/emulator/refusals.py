@@ -45,6 +45,12 @@ REFUSALS = {
         "User: {who} is not authorized to perform: {what} {why}",
         "https://docs.aws.amazon.com/IAM/latest/UserGuide/troubleshoot_access-denied.html",
     ),
+    "bucket-owner": Refusal(
+        "use a bucket that belongs to another account than the expected one",
+        "AccessDenied",
+        "Access Denied",
+        "https://docs.aws.amazon.com/AmazonS3/latest/userguide/bucket-owner-condition.html",
+    ),
     "unknown-credentials": Refusal(
         "a call with keys that are nobody's",
         "InvalidClientTokenId",

@@ -1,13 +1,14 @@
-"""S3 buckets in templates, whose versioning, lifecycle rules and tag removals moto ignores; and ranged reads."""
+"""What moto's S3 lacks: a template's versioning, lifecycle rules and tag removals, a change of owner, ranged reads."""
 
 import mmap
 from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Any
 
-from moto.s3.models import FakeBucket, FakeKey, s3_backends
+from moto.s3.models import FakeBucket, FakeKey, S3Backend, s3_backends
 from moto.s3.responses import S3Response
 
+from rabbitmq_ec2.lab.emulator.ec2.shared_vpcs import OWNER_TAG
 from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT
 from rabbitmq_ec2.lab.emulator.overrides import around, completes
 
@@ -19,6 +20,18 @@ def update_bucket(bucket: FakeBucket, properties: dict[str, Any]) -> None:
     bucket.versioning_status = properties.get("VersioningConfiguration", {}).get("Status")
     tags = {tag["Key"]: tag["Value"] for tag in properties.get("Tags", [])}
     s3_backends[bucket.account_id]["aws"].put_bucket_tagging(bucket.name, tags)
+
+
+@around(S3Backend, "put_bucket_tagging")
+def _give_away(original: Any, self: S3Backend, bucket_name: str, tags: dict[str, str]) -> None:
+    """The tag `lab:owner` moves a bucket into that account, with its objects and policy."""
+    original(self, bucket_name, tags)
+    if owner := (tags or {}).get(OWNER_TAG):
+        bucket = self.get_bucket(bucket_name)
+        del s3_backends[bucket.account_id][self.partition].buckets[bucket_name]
+        bucket.account_id = owner
+        s3_backends[owner][self.partition].buckets[bucket_name] = bucket
+        s3_backends.bucket_accounts[bucket_name] = self.partition, owner
 
 
 def expire_versions(now: datetime) -> None:

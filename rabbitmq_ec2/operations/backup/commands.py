@@ -1,6 +1,7 @@
 """`rabbitmq-ec2 backup create`, `backup list` and `restore`."""
 
 import math
+import re
 from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import islice
@@ -17,6 +18,7 @@ from rabbitmq_ec2.operations.backup.catalog import Catalog, find_buckets
 from rabbitmq_ec2.operations.backup.create import create_backup
 from rabbitmq_ec2.operations.backup.expiry import Renewal
 from rabbitmq_ec2.operations.backup.plan import Plan, Request, make_plan
+from rabbitmq_ec2.operations.backup.reader import open_catalog
 from rabbitmq_ec2.operations.backup.report import after_interruption, narrowed, next_step, refill_warnings
 from rabbitmq_ec2.operations.backup.request import parse_skipped
 from rabbitmq_ec2.operations.backup.restore import Result, apply, default_mibps, verify
@@ -52,6 +54,10 @@ At = Annotated[
 From = Annotated[
     str | None,
     typer.Option("--from", metavar="BUCKET", help="Default: the cluster's bucket and its retained predecessors."),
+]
+Owner = Annotated[
+    str | None,
+    typer.Option("--bucket-owner", metavar="ACCOUNT", help="The account that owns --from. Default: the cluster's."),
 ]
 Vhost = Annotated[str | None, typer.Option(metavar="NAME", help="Only this virtual host.")]
 Queues = Annotated[
@@ -93,9 +99,11 @@ def list_backups(
     queues: Queues = None,
     limit: Annotated[int, typer.Option(min=1, help="How many to show.")] = 20,
     as_json: Json = False,
+    owner: Owner = None,
 ) -> None:
     """List backups, newest first. With --from, the cluster need not exist."""
-    scope, catalog = _scope(vhost, queues), _catalog(Deployment(find_environment(env)), bucket)
+    _check_owner(bucket, owner)
+    scope, catalog = _scope(vhost, queues), _catalog(Deployment(find_environment(env)), bucket, owner)
     rows = [backup_row(backup, scope) for backup in islice(catalog.newest_first(at), limit)]
     if rows and not as_json:
         table = Table("Time", "Cluster", "Vhosts", "Queues", "Messages", "Size", box=None, pad_edge=False)
@@ -109,9 +117,18 @@ def list_backups(
     show({"backups": rows}, as_json, [where, *(f"warning: {line}" for line in warnings)])
 
 
-def _catalog(deployment: Deployment, bucket: str | None) -> Catalog:
+def _check_owner(bucket: str | None, owner: str | None) -> None:
+    if owner is None:
+        return
+    if not bucket:
+        raise _bad_input("--bucket-owner needs --from", "Name the other account's bucket with --from.")
+    if not re.fullmatch("[0-9]{12}", owner):
+        raise _bad_input(f"--bucket-owner {owner!r} is not an account ID", "Give all 12 digits.")
+
+
+def _catalog(deployment: Deployment, bucket: str | None, owner: str | None) -> Catalog:
     buckets = [bucket.removeprefix("s3://").rstrip("/")] if bucket else find_buckets(deployment, errors.print)
-    return Catalog(deployment.aws.s3, buckets)
+    return open_catalog(deployment, buckets, owner)
 
 
 def _scope(vhost: str | None, queues: list[str] | None, into: str | None = None) -> Scope:
@@ -173,8 +190,10 @@ def restore(
             help="Leave out this queue's saved messages. Write the names as in a URL, such as %2F/orders. Repeatable.",
         ),
     ] = None,
+    owner: Owner = None,
 ) -> None:
     """Restore missing definitions, and messages on request or into a new cluster. Repeat it to resume."""
+    _check_owner(bucket, owner)
     if rate is not None and not 0 <= rate < math.inf:
         raise _bad_input(f"--rate {rate} is not a speed", "Give MiB/s, or 0 for no limit.")
     if (from_vault := from_vault or recovery_point is not None) and bucket:
@@ -186,8 +205,9 @@ def restore(
     try:
         if from_vault:
             bucket = fetch_recovery_point(deployment, at, recovery_point, say)
-        catalog = _catalog(deployment, bucket)
-        source = ("--from", bucket) if bucket else ()
+        catalog = _catalog(deployment, bucket, owner)
+        source = ["--from", bucket] if bucket else []
+        source += ["--bucket-owner", owner] if owner else []
         speed = () if rate is None else ("--rate", str(rate))
         request = replace(request, options=("--env", env, *source, *speed, *["--yes"] * yes))
         target = Target(broker_of(deployment), force=force)

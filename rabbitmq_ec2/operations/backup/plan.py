@@ -29,7 +29,7 @@ SEARCHED_FOR_HINT = 10
 """How many backups are opened at most to find an earlier state with more objects."""
 
 CLOCK_TOLERANCE = timedelta(minutes=1)
-"""How far --at may be ahead without a warning. A backup's time comes from another machine's clock."""
+"""How far --at may be ahead of this machine. A backup's time comes from another machine's clock."""
 
 
 @dataclass
@@ -79,6 +79,7 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     remedies = Remedies(catalog, request.options)
     now = datetime.now(UTC)
     choice = choose_backup(catalog, target, request, now)
+    _require_past(request.at, now, choice.backup)
     _require_place(scope, target, choice.backup, remedies)
 
     saved = choice.backup.definitions()
@@ -86,12 +87,6 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     difference = target.compare(choice.backup, selected)
     safe, refused = spare_dead_letters(target, difference.create, difference.failed.append)
     plan = Plan(choice.backup, safe, difference.left_out, difference.incomplete + refused, failed=difference.failed)
-
-    if request.at and request.at > now + CLOCK_TOLERANCE:
-        plan.warnings.append(
-            f"--at {timestamp(request.at)} is in the future (it is now {timestamp(now)}), so the backup may be from "
-            "after the accident. If you meant local time, add its offset from UTC, as in 2026-03-01T14:30:00+02:00."
-        )
 
     messages = message_rule(request, force=target.force, is_own_backup=choice.is_own, is_new=choice.is_new)
     plan.gaps += _unsaved_definitions(choice.backup, scope, scope.route(saved), remedies, messages)
@@ -197,6 +192,18 @@ def _seems_to_want_messages(plan: Plan, catalog: Catalog, target: Target, reques
         return False
     backup = next(message_backups(catalog, plan.definitions_from), None)
     return backup is not None and any(map(request.scope.has, backup.manifest.counts))
+
+
+def _require_past(at: datetime | None, now: datetime, backup: Backup) -> None:
+    """A time in the future is usually local time, and selects a backup that may already show the damage."""
+    if at and at > max(now, backup.time) + CLOCK_TOLERANCE:
+        raise OperationError(
+            f"--at {timestamp(at)} is in the future (it is now {timestamp(now)}), so the backup may be from after the "
+            "accident",
+            "If you meant local time, add its offset from UTC, as in 2026-03-01T14:30:00+02:00. "
+            f"For the newest backup, pass --at {timestamp(now)}",
+            ExitCode.BAD_INPUT,
+        )
 
 
 def _require_place(scope: Scope, target: Target, source: Backup, remedies: Remedies) -> None:

@@ -38,13 +38,15 @@ def timestamp(time: datetime) -> str:
 class Backup:
     """Reading it raises OperationError if it is damaged or has an unknown format."""
 
-    def __init__(self, s3: "S3Client", bucket: str, version: "ObjectVersionTypeDef") -> None:
+    def __init__(self, s3: "S3Client", bucket: str, version: "ObjectVersionTypeDef", owner: str | None = None) -> None:
         self.bucket, self.size = bucket, version["Size"]
         self.kind, *_, self.cluster_id = version["Key"].removesuffix(".zip").split("/")
         self.is_partial = version["Key"].startswith(f"{archive.PARTIAL}/")
         self.location: dict[str, Any] = {"Bucket": bucket, "Key": version["Key"], "VersionId": version["VersionId"]}
         if version["VersionId"] == "null" and version["IsLatest"]:  # a copy in a bucket without versioning
             del self.location["VersionId"]
+        if owner:
+            self.location["ExpectedBucketOwner"] = owner
         self._s3, self._modified = s3, version["LastModified"]
 
     def __str__(self) -> str:

@@ -13,7 +13,8 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from rabbitmq_ec2.operations.backup.catalog import Catalog
+from rabbitmq_ec2.operations.backup.catalog import list_versions
+from rabbitmq_ec2.operations.backup.reader import open_catalog
 from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.clients.aws import listed, none_if
 from rabbitmq_ec2.operations.clients.deployment import Deployment
@@ -47,7 +48,8 @@ class RecoveryPoint:
     message: str
 
     def __str__(self) -> str:
-        return f"--recovery-point {self.arn}  ({timestamp(self.time)}, from {self.origin})"
+        doubt = ", may be incomplete" if self.message else ""
+        return f"--recovery-point {self.arn}  ({timestamp(self.time)}, from {self.origin}{doubt})"
 
 
 def fetch_recovery_point(deployment: Deployment, at: datetime | None, arn: str | None, say: Say) -> str:
@@ -63,7 +65,7 @@ def fetch_recovery_point(deployment: Deployment, at: datetime | None, arn: str |
             ExitCode.BAD_INPUT,
         )
     job = _last_job(deployment, say)
-    held = next(Catalog(deployment.aws.s3, [bucket]).newest_first(at), None)
+    held = next(open_catalog(deployment, [bucket]).newest_first(at), None)
     if job and held and _is_complete(job):
         # `restore` suggests repeating it at a backup's time, which is earlier than its recovery point's.
         is_named = at is not None and timestamp(held.time) == timestamp(at)
@@ -111,9 +113,13 @@ def _choose(deployment: Deployment, at: datetime | None, say: Say) -> str:
             _offer([point for point in found if point is newest[point.origin]]),
             ExitCode.REFUSED,
         )
+    if found[0].message:  # a restore cannot tell that it lacks a backup, and would report success
+        raise OperationError(
+            f"the recovery point of {timestamp(found[0].time)} may be incomplete: {found[0].message}",
+            _offer(found),
+            ExitCode.REFUSED,
+        )
     say(f"recovery point of {timestamp(found[0].time)}, from the vault {found[0].origin}")
-    if found[0].message:
-        say(f"warning: it may be incomplete: {found[0].message}")
     return found[0].arn
 
 
@@ -151,7 +157,7 @@ def _last_job(deployment: Deployment, say: Say) -> Job | None:
 def _start(deployment: Deployment, arn: str, bucket: str) -> str:
     aws, table, key = deployment.aws, NodeTable(deployment), deployment.environment.kms_key_arn
     table.put(LAST_JOB, {})
-    for version in listed(aws.s3, "list_object_versions", "[Versions, DeleteMarkers][]", Bucket=bucket):
+    for version in list_versions(aws.s3, bucket, deployment.environment.account, "[Versions, DeleteMarkers][]"):
         aws.s3.delete_object(Bucket=bucket, Key=version["Key"], VersionId=version["VersionId"])
     # The defaults fail: a copy from another Region cannot keep its encryption, and the bucket has ACLs disabled.
     encryption = {"EncryptionType": "SSE-KMS", "KMSKey": key} if key else {"EncryptionType": "SSE-S3"}

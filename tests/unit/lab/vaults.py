@@ -9,9 +9,11 @@ from botocore.exceptions import ClientError
 
 from rabbitmq_ec2.lab.emulator import backup
 from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT
+from rabbitmq_ec2.operations.clients.aws import listed
 from tests.unit.lab.emulated_aws import REGION
 
 BUCKET = "restored"
+STRANGER = "111122223333"
 
 
 def add_point(aws, created, keys, origin="plan", metadata=None, *, taken_in="us-east-1"):
@@ -41,3 +43,20 @@ def restore_target(aws):
 def deny(aws, action, keys, bucket=BUCKET):
     denial = {"Effect": "Deny", "Principal": "*", "Action": action, "Resource": f"arn:aws:s3:::{bucket}/{keys}"}
     aws.s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": [denial]}))
+
+
+def take_name(aws, bucket, objects=None):
+    """Another account gets a bucket of this name, in place of ours, and lets everybody use it."""
+    with suppress(aws.s3.exceptions.NoSuchBucket):
+        for version in listed(aws.s3, "list_object_versions", "[Versions, DeleteMarkers][]", Bucket=bucket):
+            aws.s3.delete_object(Bucket=bucket, Key=version["Key"], VersionId=version["VersionId"])
+        aws.s3.delete_bucket(Bucket=bucket)
+
+    aws.s3.create_bucket(Bucket=bucket, CreateBucketConfiguration={"LocationConstraint": REGION})
+    aws.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    for key, content in (objects or {}).items():
+        aws.s3.put_object(Bucket=bucket, Key=key, Body=content)
+
+    everybody = {"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "*"}
+    aws.s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": [everybody]}))
+    aws.s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": [{"Key": "lab:owner", "Value": STRANGER}]})

@@ -16,6 +16,7 @@ from moto.s3.models import FakeBucket, s3_backends
 from moto.sns.models import sns_backends
 
 from rabbitmq_ec2.lab.emulator.cloudformation.resources import Resource
+from rabbitmq_ec2.lab.emulator.iam.authorization import require_owner
 from rabbitmq_ec2.lab.emulator.overrides import completes, replaces
 
 
@@ -36,6 +37,7 @@ class BucketPolicy(Resource, CloudFormationModel):
 
     @property
     def _bucket(self) -> FakeBucket:
+        require_owner(self.physical_resource_id, self.account)  # only its owner can change a bucket's policy
         return s3_backends[self.account]["aws"].get_bucket(self.physical_resource_id)
 
 

@@ -14,7 +14,7 @@ from moto.autoscaling.models import autoscaling_backends
 from moto.ec2.models import ec2_backends
 from moto.iam.models import iam_backends
 from moto.kms.models import kms_backends
-from moto.s3.models import s3_backends
+from moto.s3.models import FakeBucket, s3_backends
 from moto.secretsmanager.models import secretsmanager_backends
 from moto.sns.models import sns_backends
 
@@ -38,6 +38,8 @@ class Resource:
     """Identity policies count only if this policy lets the account decide."""
     context: Mapping[str, str] = field(default_factory=dict)
     """Condition keys that only this request brings along, in lower case."""
+    owner: str = ACCOUNT
+    """The account that it belongs to."""
 
 
 def wanted(request: Request) -> Iterable[tuple[str, Resource]]:
@@ -104,6 +106,7 @@ _S3_ACTIONS = {
     "HEAD bucket": "ListBucket",
     "GET bucket?encryption": "GetEncryptionConfiguration",
     "GET bucket?location": "GetBucketLocation",
+    "GET bucket?policy": "GetBucketPolicy",
     "GET bucket?tagging": "GetBucketTagging",
     "GET bucket?versions": "ListBucketVersions",
     "DELETE object": "DeleteObject",
@@ -131,9 +134,8 @@ def _s3_wanted(request: Request) -> Iterator[tuple[str, Resource]]:
     if (action := _S3_ACTIONS.get(request.operation)) is None:
         raise UnknownCallError(f"which action is S3's {request.operation}? Add it to lab/emulator/iam/actions.py")
     name, key = request.parameters["Bucket"], request.parameters["Key"]
-    bucket = s3_backends[ACCOUNT]["aws"].buckets.get(name)
-    policy = bucket.policy.decode() if bucket and bucket.policy else None
-    yield f"s3:{action}", Resource(f"arn:aws:s3:::{name}/{key}" if key else f"arn:aws:s3:::{name}", policy)
+    bucket = find_bucket(name)
+    yield f"s3:{action}", s3_resource(name, key)
     if source := request.parameters.get("CopySource"):
         path, _, version = source.lstrip("/").partition("?")
         read = dict(zip(("Bucket", "Key"), unquote(path).split("/", 1), strict=True))
@@ -141,7 +143,21 @@ def _s3_wanted(request: Request) -> Iterator[tuple[str, Resource]]:
     if action == "GetObject" and bucket and key not in bucket.keys:
         # Who may not list a bucket is not told that an object is missing either: 403, not 404.
         # https://docs.aws.amazon.com/AmazonS3/latest/API/API_GetObject.html
-        yield "s3:ListBucket", Resource(f"arn:aws:s3:::{name}", policy)
+        yield "s3:ListBucket", s3_resource(name)
+
+
+def find_bucket(name: str) -> FakeBucket | None:
+    """The bucket of this name, in whichever account."""
+    partition, owner = s3_backends.bucket_accounts.get(name, ("aws", ACCOUNT))
+    return s3_backends[owner][partition].buckets.get(name)
+
+
+def s3_resource(name: str, key: str = "") -> Resource:
+    """A bucket, or one of its objects."""
+    arn = f"arn:aws:s3:::{name}/{key}" if key else f"arn:aws:s3:::{name}"
+    if not (bucket := find_bucket(name)):
+        return Resource(arn)
+    return Resource(arn, bucket.policy.decode() if bucket.policy else None, owner=bucket.account_id)
 
 
 # -- resources, service by service -------------------------------------------------------------------------------------

@@ -79,7 +79,7 @@ def _s3(environ: Mapping[str, Any], body: bytes) -> tuple[str, dict[str, Any]]:
 
 
 _S3_HOST = re.compile(r"(.+)\.(?:s3\.|localhost)")
-_S3_ABOUT = ("encryption", "location", "tagging", "versions")
+_S3_ABOUT = ("encryption", "location", "policy", "tagging", "versions")
 _S3_OBJECT_CALLS = ("DELETE uploadId", "DELETE versionId", "GET versionId", "HEAD versionId")
 
 

@@ -62,6 +62,8 @@ def admit(environ: Mapping[str, Any], body: bytes) -> None:
     if caller.is_operator and not actions.has_policies(service):
         return
     request = api_request.read(environ, body, region, service)
+    if expected := environ.get("HTTP_X_AMZ_EXPECTED_BUCKET_OWNER"):
+        require_owner(request.parameters["Bucket"], expected)
     try:
         for action, resource in actions.wanted(request):
             check(caller, action, resource)
@@ -70,17 +72,25 @@ def admit(environ: Mapping[str, Any], body: bytes) -> None:
             raise
 
 
+def require_owner(bucket_name: str, account: str) -> None:
+    """Raises Refused if the bucket exists in another account."""
+    bucket = actions.find_bucket(bucket_name)
+    if bucket and bucket.account_id != account:
+        raise Refused("bucket-owner")
+
+
 def check(caller: Caller, action: str, resource: actions.Resource, context: Mapping[str, str] | None = None) -> None:
     """One action on one resource. `context`: condition keys that only this service knows. Raises Refused."""
     verdict = judge(
         caller.principal,
         action,
         resource.arn,
-        {**_common(caller.principal), **resource.context, **(context or {})},
+        {**_common(caller.principal, resource), **caller.context, **resource.context, **(context or {})},
         identity=caller.policies,
         boundary=caller.boundary,
         resource_policy=resource.policy,
         resource_decides=resource.decides,
+        is_cross_account=caller.principal.account not in (None, resource.owner),
     )
     if not verdict.is_allowed:
         what = action if resource.arn == "*" else f"{action} on resource: {resource.arn}"
@@ -89,15 +99,16 @@ def check(caller: Caller, action: str, resource: actions.Resource, context: Mapp
         raise refused
 
 
-def _common(who: Principal) -> Mapping[str, str]:
+def _common(who: Principal, resource: actions.Resource) -> Mapping[str, str]:
     """Condition keys that every request has. All requests count as made over TLS. Hosts have no other way to the API,
     and the operator's requests on loopback stand for such."""
     return {
         "aws:securetransport": "true",
         "s3:tlsversion": "1.3",
         "aws:principalarn": who.arn,
-        **({"aws:principalaccount": who.account, "aws:resourceaccount": who.account} if who.account else {}),
-        **({"s3:resourceaccount": who.account} if who.account else {}),
+        "aws:resourceaccount": resource.owner,
+        "s3:resourceaccount": resource.owner,
+        **({"aws:principalaccount": who.account} if who.account else {}),
     }
 
 

@@ -1,8 +1,8 @@
 """Who calls: whose credentials a request has, and which identity policies the caller has."""
 
 import json
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import UTC, timedelta
 
 from moto.core.utils import utcnow
@@ -34,6 +34,8 @@ class Caller:
     principal: Principal
     policies: Sequence[str]
     boundary: str | None = None
+    context: Mapping[str, str] = field(default_factory=dict)
+    """The condition keys that describe its role, in lower case."""
 
     @property
     def is_operator(self) -> bool:
@@ -60,7 +62,11 @@ def identify(access_key: str, token: str | None) -> Caller:
     if session.expiration <= utcnow():
         raise Refused("expired-credentials")
     names = frozenset([session.arn, session.role_arn])
-    return Caller(Principal(session.arn, names, ACCOUNT), *_policies_of(session.role_arn))
+    role = next((role for role in iam_backends[ACCOUNT]["aws"].roles.values() if role.arn == session.role_arn), None)
+    tags = {f"aws:principaltag/{tag['Key'].lower()}": tag["Value"] for tag in (role.tags if role else ())}
+    # https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_condition-keys.html#condition-keys-principalarn
+    context = {"aws:principalarn": session.role_arn, **tags}
+    return Caller(Principal(session.arn, names, ACCOUNT), *_policies_of(role), context)
 
 
 def instance_credentials(region: str, role_arn: str, instance_id: str) -> Credentials:
@@ -79,10 +85,8 @@ def instance_credentials(region: str, role_arn: str, instance_id: str) -> Creden
     )
 
 
-def _policies_of(role_arn: str) -> tuple[Sequence[str], str | None]:
+def _policies_of(role: Role | None) -> tuple[Sequence[str], str | None]:
     """A role's inline and managed policies and its permissions boundary; none when it has been deleted."""
-    roles = iam_backends[ACCOUNT]["aws"].roles.values()
-    role: Role | None = next((role for role in roles if role.arn == role_arn), None)
     if role is None:
         return (), None
     inline = (document if isinstance(document, str) else json.dumps(document) for document in role.policies.values())

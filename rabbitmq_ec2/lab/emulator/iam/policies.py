@@ -67,11 +67,12 @@ def judge(
     resource_policy: str | None,
     resource_decides: bool = False,
     boundary: str | None = None,
+    is_cross_account: bool = False,
 ) -> Verdict:
-    """One action on one resource of the same account, by the policies' JSON. An explicit deny wins, then any allow.
+    """One action on one resource, by the policies' JSON. An explicit deny wins, then any allow.
 
     `resource_decides`: as for KMS keys and role trust, identity policies count only if the resource's policy lets the
-    account decide.
+    account decide. `is_cross_account`: both the caller's policies and the resource's must allow it.
     """
     mine = [s for document in identity for s in _parse(document) if s.speaks_of(action, resource, context)]
     its = [s for s in _parse(resource_policy or "") if s.speaks_of(action, resource, context)]
@@ -88,6 +89,12 @@ def judge(
             return Verdict(False, "with an explicit deny in a permissions boundary")
         if not limits and not any(s.principals & {who.arn, "*"} for s in directly):
             return Verdict(False, f"because no permissions boundary allows the {action} action")
+    if is_cross_account:
+        # https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic-cross-account.html
+        if mine and (directly or by_account):
+            return Verdict(True)
+        missing = "resource" if mine else "identity"
+        return Verdict(False, f"because no {missing}-based policy allows the {action} action")
     if directly or (mine and (by_account or not resource_decides)):
         return Verdict(True)
     missing = "resource" if who.account is None or (resource_decides and mine) else "identity"
@@ -171,6 +178,7 @@ _OPERATORS: Mapping[str, Callable[[str, str], bool]] = {
     "Bool": lambda found, wanted: found.lower() == wanted.lower(),
     "NumericLessThan": lambda found, wanted: float(found) < float(wanted),
     "StringNotEquals": lambda found, wanted: found != wanted,
+    "ArnNotEquals": lambda found, wanted: not _like(found, wanted),
     "Null": lambda _, __: False,  # see `_holds`: it looks at the key, not at its value
 }
 

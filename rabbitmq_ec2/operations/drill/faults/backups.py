@@ -7,8 +7,8 @@ from dataclasses import replace
 from rabbitmq_ec2.cluster.backup.archive import MESSAGES
 from rabbitmq_ec2.cluster.backup.definitions import export, identities
 from rabbitmq_ec2.cluster.limits import QUORUM_QUEUES
-from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.backup.create import create_backup
+from rabbitmq_ec2.operations.backup.reader import open_catalog
 from rabbitmq_ec2.operations.backup.scope import of_vhost
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
 from rabbitmq_ec2.operations.backup.transfer import describe
@@ -33,7 +33,7 @@ REMEDY = "See `rabbitmq-ec2 backup list` and the nodes' logs."
 
 def newest_backup(cluster: WatchedCluster, kind: str = "") -> Backup | None:
     """In the deployment's own bucket."""
-    catalog = Catalog(cluster.deployment.aws.s3, [cluster.deployment.parameter("backup-bucket")])
+    catalog = open_catalog(cluster.deployment, [cluster.deployment.parameter("backup-bucket")])
     return next(catalog.newest_first(kind=kind), None)
 
 

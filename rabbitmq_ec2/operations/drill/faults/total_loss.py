@@ -17,7 +17,7 @@ from rabbitmq_ec2.settings.published import PREFIX
 
 
 def retain_backups(cluster: WatchedCluster) -> None:
-    """Retain the backup bucket and nothing else, so that deleting the stacks deletes the nodes' data."""
+    """Retain only the backup bucket and its reader role, so that deleting the stacks deletes the nodes' data."""
     environment, stacks = cluster.environment, cluster.deployment.aws.cloudformation
     if environment.name.startswith(PREFIX) or environment.protection.termination or environment.storage.existing:
         raise OperationError(
@@ -30,6 +30,8 @@ def retain_backups(cluster: WatchedCluster) -> None:
     bucket = template["Resources"]["Backups"]
     if bucket["DeletionPolicy"] == "Delete":
         bucket["DeletionPolicy"] = "Retain"
+        if reader := template["Resources"].get("BackupReader"):  # clusters of earlier releases have none
+            reader["DeletionPolicy"] = "Retain"
         bucket["Properties"]["Tags"] = [tag for tag in bucket["Properties"]["Tags"] if tag["Key"] != TAG]
         stacks.update_stack(StackName=name, TemplateBody=json.dumps(template), Capabilities=["CAPABILITY_IAM"])
         stacks.get_waiter("stack_update_complete").wait(StackName=name, WaiterConfig={"Delay": 1})

@@ -208,7 +208,7 @@ def test_a_binding_never_loses_its_types_silently(cluster, restore, broker, tabl
 
 
 def test_a_second_accident_needs_a_new_attempt_or_the_exact_time_of_another_backup(cluster, restore, broker, at):
-    vague = f"--at={timestamp(cluster.clock.now() + timedelta(hours=1))}"
+    vague = f"--at={timestamp(cluster.clock.now() + timedelta(seconds=50))}"
     restore(*ONE_QUEUE, vague, "--yes")
     for _ in range(2):
         assert restore(*ONE_QUEUE, at, "--attempt=2", "--yes").code == 0
@@ -376,7 +376,7 @@ def test_an_unfinished_recovery_resumes_when_repeated(cluster, restore, broker, 
             raise NotYet("the cluster does not answer")
         change(method, path, body)
 
-    later = f"--at={timestamp(cluster.clock.now() + timedelta(hours=1))}"  # also selects the new cluster's backups
+    later = f"--at={timestamp(cluster.clock.now() + timedelta(seconds=50))}"  # also selects the new cluster's backups
     command = (*arguments.replace("AT", later).split(), "--yes")
     cluster.start("new", vhosts=cluster.definitions["vhosts"])
     broker.full, change = {ORDERS}, broker.change
@@ -419,7 +419,7 @@ def test_a_recovery_from_a_partial_backup_names_the_last_complete_one(cluster, r
 @pytest.mark.parametrize(("free", "code"), [(10**6, 0), (1000, 5), (-(10**9), 5), (None, 5)])
 def test_a_recovery_changes_nothing_unless_it_fits_above_every_nodes_reserve(cluster, restore, broker, at, free, code):
     cluster.start("new", vhosts=cluster.definitions["vhosts"])
-    cluster.deployment.environment = SimpleNamespace(storage=Ebs())
+    cluster.deployment.environment = SimpleNamespace(storage=Ebs(), account=cluster.deployment.environment.account)
     node = {"name": "rabbit@a", "running": True, "disk_free": 10**11, "disk_free_limit": 5 * 10**9}
     small = {"disk_free": "unknown" if free is None else 5 * 10**9 + free}
     cluster.api["nodes"] = [node, node | {"name": "rabbit@b"} | small, {"name": "rabbit@c", "running": False}]
@@ -487,11 +487,9 @@ def test_the_search_limits_of_release_0_7_can_be_imported():
 
 
 @pytest.mark.usefixtures("at")
-@pytest.mark.parametrize(("seconds", "is_warned"), [(0, False), (30, False), (300, True), (7200, True)])
-def test_a_time_in_the_future_gets_a_warning(cluster, restore, seconds, is_warned):
-    at = f"--at={timestamp(cluster.clock.now() + timedelta(seconds=seconds))}"
-    planned, done = restore(at), restore(at, "--yes")
-    assert (planned.code, done.code) == (0, 0)
-    assert ["is in the future" in str(one) for one in (planned.said, planned.warnings, done.warnings)] == [
-        is_warned
-    ] * 3
+@pytest.mark.parametrize(("seconds", "code"), [(0, 0), (30, 0), (300, 2), (7200, 2)])
+def test_a_time_in_the_future_is_refused(cluster, restore, seconds, code):
+    done = restore(f"--at={timestamp(cluster.clock.now() + timedelta(seconds=seconds))}", "--yes")
+    assert (done.code, "is in the future" in done.said) == (code, bool(code))
+    if code:
+        assert restore(f"--at={done.said.split()[-1]}", "--yes").code == 0

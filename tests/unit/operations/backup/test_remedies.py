@@ -26,7 +26,7 @@ def binding(source: str, kind: str, destination: str) -> dict[str, object]:
 
 
 def latest(cluster) -> str:
-    return f"--at={timestamp(cluster.clock.now() + timedelta(hours=1))}"
+    return f"--at={timestamp(cluster.clock.now() + timedelta(seconds=50))}"
 
 
 @pytest.mark.parametrize("gap", ["before the copy", "during the copy", "definition"])

@@ -94,6 +94,15 @@ def test_an_empty_recovery_point_is_an_error(operator):
     assert "is COMPLETED: There are no objects" in operator.refusal(ExitCode.FAILED)
 
 
+def test_an_incomplete_recovery_point_is_used_only_by_name(operator):
+    complete, lacking = operator.point(1), operator.point(2, keys=["definitions/a.zip"])
+    backup.recovery_points(REGION)[lacking].described["StatusMessage"] = "One or more objects could not be backed up."
+
+    said = operator.refusal(ExitCode.REFUSED)
+    assert (said.count("may be incomplete"), complete in said, operator.jobs) == (2, True, [])
+    assert (operator.fetch(None, complete), operator.fetch(None, lacking)) == ([1, 1], [2])
+
+
 def test_a_running_job_is_awaited_and_never_started_twice(operator, monkeypatch):
     operator.point(1)
     operator.fetch()
