@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import aws_cdk as cdk
-from aws_cdk import aws_iam as iam
 from aws_cdk import aws_lambda as lambda_
 from aws_cdk import aws_s3_assets as s3_assets
 from constructs import Construct
 
+from rabbitmq_ec2.constructs.bucket_owner import allow
 from rabbitmq_ec2.constructs.bundle import read, store
 from rabbitmq_ec2.constructs.function import function_log, function_role, python_function
 from rabbitmq_ec2.constructs.part import ClusterPart, camel
@@ -51,7 +51,7 @@ class FunctionResource(Construct):
             # Not CreateLogGroup: the last invocation's log would recreate the group after the stack is gone.
             log_group.log_group_arn: ["logs:CreateLogStream", "logs:PutLogEvents"],
         }
-        statements = [iam.PolicyStatement(actions=list(actions), resources=[arn]) for arn, actions in allowed.items()]
+        statements = [allow(actions, arn) for arn, actions in allowed.items()]
         self.role = function_role(self, "Handler", statements)
         paths = ["custom_resources/protocol.py", f"custom_resources/{module}.py", *includes]
         code = s3_assets.Asset(self, "Code", path=str(store(function_archive(paths), "zip")))

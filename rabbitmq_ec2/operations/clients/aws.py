@@ -4,7 +4,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -43,6 +43,7 @@ class Aws:
         key = "emulated" if self._endpoint else None
         self._session: Any = boto3.Session(key, key, region_name=environment.region)
         self._session.events.register("needs-retry", retry_throttled)  # type: ignore[arg-type]
+        self._session.events.register("before-parameter-build.s3", partial(_expect_owner, environment.account))
         self._lock = threading.Lock()
 
     def _client(self, service: str, **options: str) -> Any:
@@ -68,6 +69,12 @@ class Aws:
     plan = lazy_client("freetier", region_name="us-east-1")  # one endpoint serves all Regions
     functions = lazy_client("lambda")
     quotas = lazy_client("service-quotas")
+
+
+def _expect_owner(account: str, params: dict[str, Any], model: Any, **_: Any) -> None:
+    """Has S3 refuse a bucket of another account, which can take the name of a deleted one. A call can name an owner."""
+    if model.input_shape and "ExpectedBucketOwner" in model.input_shape.members:
+        params.setdefault("ExpectedBucketOwner", account)
 
 
 def listed(client: Any, operation: str, path: str, /, **parameters: Any) -> list[Any]:
