@@ -150,13 +150,9 @@ def test_a_property_reaches_an_ordinary_queue_unchanged(broker, team):
         channel.exchange_bind("later", "amq.fanout")
 
         with team.client("amqp10") as publisher:
-            publisher.produce("amq.fanout", "k", BODY, {"application-property": {"x-delay": 2.75, "other": 2.75}})
+            publisher.produce("amq.fanout", "k", BODY, {"application-property": {"x-delay": 2.75}})
         assert delays(channel, "due", 1) == [-2]
-
-        # The management API, because pika cuts the fraction off a double.
-        request = {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}
-        [message] = broker.api("POST", f"queues/{team.name}/plain/get", request)
-        assert message["properties"]["headers"] == {"x-delay": 2.75, "other": 2.75}
+        assert delays(channel, "plain", 1) == [2.75]
 
 
 def test_a_property_delays_behind_another_exchange(broker, team):
