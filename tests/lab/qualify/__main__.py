@@ -46,7 +46,7 @@ BROKER_TESTS = {
     "values": ("test_values.py::test_a_sample_of_values_does_no_harm",),
     "plugin safety": ("test_plugin_safety.py", "test_plugin_authorization.py"),
     "delayed messages": ("test_delayed_exchange.py", "test_delayed_amqp10.py", "test_delayed_losses.py"),
-    "queue semantics": ("test_queue_semantics.py",),
+    "queue semantics": ("test_queue_semantics.py", "test_inherited_dead_lettering.py"),
     "team limits": ("test_team_limits.py",),
     "backups": ("test_message_backup.py",),
     "replay and purge": ("test_dead_letter_commands.py", "test_dead_letter_retry_loops.py"),
