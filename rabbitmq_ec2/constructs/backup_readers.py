@@ -50,7 +50,7 @@ def restrict_readers(part: ClusterPart, buckets: Sequence[s3.Bucket], services: 
 
         # S3 deletes a policy with its bucket. CloudFormation would delete it earlier, and from a retained bucket too.
         assert bucket.policy
-        bucket.policy.apply_removal_policy(cdk.RemovalPolicy.RETAIN)
+        bucket.policy.apply_removal_policy(cdk.RemovalPolicy.RETAIN_ON_UPDATE_OR_DELETE)
 
 
 def _reader_role(part: ClusterPart) -> iam.Role:

@@ -197,7 +197,7 @@ def test_what_operators_and_applications_need_is_published_twice(synthesis: Synt
     always = {
         *("management-url", "node-table", "artifact-bucket", "file-system-id", "log-group", "notification-topic-arn"),
         *("administrator-secret-arn", "monitoring-secret-arn", "backup-bucket", "backup-vault", "version"),
-        *("restore-bucket", "restore-role-arn"),
+        *("restore-bucket", "restore-role-arn", "backup-reader-role-arn"),
         *(["backup-role-arn"] if synthesis.environment.efs.backups else []),
         *(["management-certificate-arn"] if synthesis.environment.name == "development" else []),
     }
