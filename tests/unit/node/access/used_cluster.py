@@ -75,7 +75,7 @@ class UsedCluster(Cluster):
             parameter=str,
         )
 
-        def broker_at(_, login):
+        def broker_of(_, login):
             return Broker(partial(self.request, login=(login.username, login.password)))
 
         monkeypatch.setattr(loopback, "request", self.request)
@@ -84,7 +84,7 @@ class UsedCluster(Cluster):
         monkeypatch.setattr(run, "NodeTable", lambda _: table)
         monkeypatch.setattr(run, "time", clock)
         monkeypatch.setattr(run, "SECRETS", USERS[:2])
-        monkeypatch.setattr(leak, "broker_at", broker_at)
+        monkeypatch.setattr(leak, "broker_of", broker_of)
         monkeypatch.setattr(leak.Leaks, "_is_reachable", property(lambda _: self.is_reachable))
         monkeypatch.setattr(secret_rotation, "boto3", SimpleNamespace(client=lambda _: self.store))
         monkeypatch.setattr(secret_rotation, "Table", lambda *_: table)
