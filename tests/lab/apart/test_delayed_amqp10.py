@@ -3,6 +3,7 @@
 The client is the one that RabbitMQ brings along, inside the broker: those for Python would have to be compiled.
 """
 
+import struct
 import time
 from collections.abc import Iterator
 from itertools import count
@@ -149,8 +150,8 @@ def test_a_property_reaches_an_ordinary_queue_unchanged(broker, team):
         channel.queue_bind("plain", "amq.fanout")
         channel.exchange_bind("later", "amq.fanout")
 
-        with team.client("amqp10") as publisher:
-            publisher.produce("amq.fanout", "k", BODY, {"application-property": {"x-delay": 2.75}})
+        double = b"\x82" + struct.pack(">d", 2.75)
+        publish(team, "amq.fanout", double)
         assert delays(channel, "due", 1) == [-2]
         assert delays(channel, "plain", 1) == [2.75]
 
