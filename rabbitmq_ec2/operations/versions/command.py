@@ -33,14 +33,16 @@ Construct = Annotated[
 
 
 @reported
-def versions(env: Env = "local", take: Take = False, construct: Construct = None, as_json: Json = False) -> None:
+def versions(env: Env = "", take: Take = False, construct: Construct = None, as_json: Json = False) -> None:
     """Compare the pinned RabbitMQ, Erlang and Consul with the newest patches, whose signatures it verifies.
 
     RabbitMQ and Erlang stay in their series. For a construct, it prints the settings.
     Exit code 6: a newer patch exists that it cannot verify, or that does not fit the other versions.
     """
-    if construct and env != "local":
-        raise OperationError("--construct and --env exclude each other", "Pass one of them.", ExitCode.BAD_INPUT)
+    if bool(construct) == bool(env):
+        raise OperationError(
+            "exactly one of --env and --construct is needed", "Pass --env production, for example.", ExitCode.BAD_INPUT
+        )
 
     file = None if construct or env.startswith(PREFIX) else find(env, Path("environments"))
     if take and not file:

@@ -276,11 +276,12 @@ def test_a_construct_gets_settings_that_it_accepts(site, monkeypatch, words):
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        ((), "uses the lab's own packages"),
+        ((), "exactly one of"),
+        (("--env", "local"), "uses the lab's own packages"),
         (("--env", "nowhere"), "no environment 'nowhere'"),
         (("--env", "cluster:shop", "--take"), "no environment file to change"),
         (("--construct", "large"), "unknown instance type"),
-        (("--construct", "m7i.large", "--env", "production"), "exclude each other"),
+        (("--construct", "m7i.large", "--env", "production"), "exactly one of"),
     ],
 )
 def test_bad_input_asks_no_server(site, monkeypatch, words, message):
