@@ -81,11 +81,11 @@ class Cluster:
         self.brokers.evaluate("rabbit:await_startup().", number)
 
     def lead(self, number):
-        """Moves the leaders of the queues under the policy there."""
+        """Moves the leaders there. That includes `due`, whose election loses at-most-once letters on any release."""
         expression = f"""lists:usort([begin
             {{ok, _, Leader}} = ra:members(amqqueue:get_pid(Q), 20000),
             ra:transfer_leadership(Leader, {{element(1, Leader), b{number}@localhost}})
-        end || Q <- rabbit_amqqueue:list(), <<"ui", _/binary>> <- [element(4, amqqueue:get_name(Q))]])."""
+        end || Q <- rabbit_amqqueue:list()])."""
         eventually(lambda: self.brokers.evaluate(expression) == "[already_leader]", 120)
 
     def expect(self, name, handler):
