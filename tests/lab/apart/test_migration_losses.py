@@ -9,7 +9,7 @@ from rabbitmq_ec2.operations.errors import ExitCode
 from rabbitmq_ec2.operations.migrate.clusters.view import look
 from rabbitmq_ec2.operations.migrate.definitions import topology
 from rabbitmq_ec2.operations.migrate.shovel.shovels import Shovels
-from tests.lab.apart.brokers import broker_image, plain_brokers
+from tests.lab.apart.brokers import broker_image, plain_brokers, quoted
 from tests.lab.apart.migrating import Migrating, declare, publish, target_broker, until
 from tests.releases import check_out
 
@@ -153,4 +153,10 @@ def test_takeover_ends_an_abandoned_migration_and_keeps_its_messages(pair, new_s
     until(lambda: moved.extend(second.take(second.target, "jobs")) or len(moved) >= 40)
     assert moved == first.take(source, "jobs") == list(range(40))
     second.call("shovel", "on")
+
+    # Only the other target could have taken this link's backlog.
+    if targets == 2:
+        link = "federation: jobs -> new"
+        assert f"40 messages wait on the source in {link}" in second.call("verify", "--absent", mailer, expect=1)
+        source.api("DELETE", f"queues/{first.vhost}/{quoted(link)}")
     second.call("verify", "--absent", mailer)

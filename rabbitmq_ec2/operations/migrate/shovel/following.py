@@ -75,7 +75,8 @@ class Follower:
         for shovel in stopped:
             self._shovels.stop(shovel)
 
-        for shovel in allowed:
+        # Each shovel can take seconds to start on a busy cluster, and a queue without a consumer may be expiring.
+        for shovel in sorted(allowed, key=lambda one: not one.ends(source, target)[0].queues[one.place].expires):
             emptied, _ = shovel.ends(source, target)
             try:
                 if limits[shovel.direction].lift(emptied.queues[shovel.place]):

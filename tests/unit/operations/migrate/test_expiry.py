@@ -111,3 +111,13 @@ def test_a_rollback_is_not_called_safe_if_its_queue_has_expired(pair, monkeypatc
     else:
         wave_commands.back(1)
         assert "safe:" in capsys.readouterr().out
+
+
+def test_the_shovel_of_an_expiring_queue_starts_first(pair):
+    for api in (pair.source, pair.target):
+        api.holds(queue("a"), queue("q", arguments={"x-expires": 1000}))
+    pair.target.serves("a", "q")
+
+    pair.follow()
+
+    assert [one["value"]["src-queue"] for one in pair.target.lists["parameters"]] == ["q", "a"]
