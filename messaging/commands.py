@@ -259,7 +259,9 @@ def _act(given: Any, act: Act, done: str, **options: Any) -> int:
         print(f"note: {printable(note)}", file=sys.stderr)
     if not given.yes:
         how = f"--yes --limit {count} --expect {outcome.selection} deletes them permanently"
-        _say_dry_run(how if act is Act.DELETE and count else "")
+        if not count:
+            how = "pass --limit to search the whole queue" if outcome.looked < outcome.waiting else ""
+        _say_dry_run(how if act is Act.DELETE else "")
 
     is_short = outcome.left and count != given.limit
     return ATTENTION if is_short and given.yes else DONE

@@ -77,6 +77,7 @@ class Sweep:
     A replay does not count toward `limit` a letter that has no queue, cannot be encoded or `may_be_retried`, or it
     would never get past. `force` replays the last kind; for its other effects and `limits_of`, see `Target`.
     `expect`: the `Outcome.selection` of a dry run. Nothing is deleted without it, or if the selection has changed.
+    A purge with a `limit` therefore ignores `look_at`, or the letters beyond that could never be deleted.
     `may_be_live`: the queue may be an application's, so unless it begins with a dead letter, one page is read.
     """
 
@@ -96,7 +97,8 @@ class Sweep:
         may_be_live: bool = False,
     ) -> None:
         self._parameters, self._queue, self._act = parameters, queue, act
-        self._wanted, self._limit, self._look_at = wanted, limit, look_at
+        self._wanted, self._limit = wanted, limit
+        self._look_at = None if act is Act.DELETE and limit else look_at
         self._applies = act is not Act.LOOK and not dry_run
         self._expect = expect
         self._force = force

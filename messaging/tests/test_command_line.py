@@ -207,6 +207,17 @@ def test_a_purge_deletes_only_what_its_dry_run_has_shown(run: CommandLine) -> No
     assert run.ids("orders.dead") == ["m3"]
 
 
+def test_a_purge_with_a_limit_reaches_any_letter(run: CommandLine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("messaging.commands.DRY_RUN_LOOKS_AT", 2)
+    run.add_dead_letters("m1", "m2", "m3")
+    assert "1 of 3 were not inspected" in run("purge", "orders.dead", "--id=m3")
+    assert "--limit" in run.errors
+
+    run("purge", "orders.dead", "--id=m3", "--limit=1")
+    run("purge", "orders.dead", "--id=m3", *run.errors.partition("; ")[2].partition(" deletes")[0].split())
+    assert run.ids("orders.dead") == ["m1", "m2"]
+
+
 def test_status_is_well_until_something_waits_for_somebody(bench: Bench, run: CommandLine) -> None:
     emit(bench, "paid", e1="k")
     run("status", "orders", "orders.dead")

@@ -176,6 +176,8 @@ def _how_to_apply(request: Request, outcome: Outcome) -> str:
     how = "--yes to apply"
     if request.act is Act.DELETE and outcome.counts:
         how = f"--yes --limit {outcome.counts.total()} --expect {outcome.selection} to delete exactly these"
+    elif request.act is Act.DELETE and unseen:
+        how = "--limit to search the whole queue"
     return f"dry run: nothing was changed{more}; add {how}"
 
 
