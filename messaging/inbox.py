@@ -16,7 +16,7 @@ from messaging.database import Database, TransactionCancelledError
 from messaging.errors import ConditionFailedError, IdReusedError, UnavailableError
 from messaging.message import Message, content_digest
 from messaging.outbox import Outbox
-from messaging.ownership import DynamoDBOwner, Trait
+from messaging.ownership import DynamoDBOwner, Trait, presumed_destinations
 from messaging.retries import is_inconclusive
 from messaging.transaction import Transaction
 from messaging.writes import put
@@ -69,8 +69,8 @@ class Inbox:
         self._now = now
 
     def open(self, *virtual_hosts: str) -> None:
-        """Make sure that both tables belong to these virtual hosts. Raises OwnershipError or UnavailableError."""
-        self._outbox.open(*virtual_hosts)
+        """Claim both tables for a consumer of these virtual hosts. Raises OwnershipError or UnavailableError."""
+        self._outbox.open(*presumed_destinations(self._outbox.virtual_hosts, virtual_hosts))
         self._owner.claim(virtual_hosts)
 
     def process(self, message: Message, handler: Handler) -> Outcome:

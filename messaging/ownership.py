@@ -12,6 +12,8 @@ from collections.abc import Collection
 from enum import StrEnum
 from typing import Protocol
 
+from botocore.config import Config
+
 from messaging.database import Database
 from messaging.endpoints import Urls, split_urls, virtual_hosts_of
 from messaging.errors import ConfigurationError, OwnershipError
@@ -95,6 +97,11 @@ class DynamoDBOwner:
         return self._database.write(put(self._table, item, condition=condition))
 
 
+def presumed_destinations(known: Collection[str], consumed: Collection[str]) -> Collection[str]:
+    """A consumer's events are for the virtual host that it consumes from, unless its outbox knows another."""
+    return known or consumed
+
+
 def require_owner(trait: Trait, own: Collection[str], owners: Collection[str], *, tables: str, remedy: str) -> None:
     """Raises OwnershipError unless all of this process's values are among the owner's."""
     if set(own) <= set(owners):
@@ -102,16 +109,25 @@ def require_owner(trait: Trait, own: Collection[str], owners: Collection[str], *
 
     options = [f"--{trait}={value}" for value in sorted(own)]
     command = shlex.join(["python", "-m", "messaging", "hand-over", *options])
+    others = shlex.join(f"--{trait}={value}" for value in sorted(set(owners) - set(own)))
+    addition = f", and add `{others}` if its other processes still need that" if others else ""
     raise OwnershipError(
         f"the owner of {tables} is {described(trait, owners)}, but this process has {described(trait, own)}. Services "
         f"that share tables publish each other's events and skip each other's messages. {remedy}. If the tables are "
-        f"this service's, run `{command}` with its environment variables (docs/messaging.md#table-ownership)"
+        f"this service's, run `{command}` with its environment variables{addition} "
+        "(docs/messaging.md#table-ownership)"
     )
 
 
 def described(trait: Trait, values: Collection[str]) -> str:
     """Such as `virtual host 'billing'`."""
     return f"{trait.replace('-', ' ')} {' and '.join(map(repr, sorted(values)))}"
+
+
+class _ProducersSecret(BrokerSecret):
+    """A producer may have no route to Secrets Manager, and its first commit may have only Lambda's 3 seconds."""
+
+    _config = Config(connect_timeout=0.5, read_timeout=2, retries={"total_max_attempts": 1})
 
 
 def configured_virtual_hosts() -> frozenset[str]:
@@ -122,7 +138,7 @@ def configured_virtual_hosts() -> frozenset[str]:
         return frozenset()
 
     try:
-        return virtual_hosts_of(BrokerSecret(secret) if secret else Urls(split_urls(urls)))
+        return virtual_hosts_of(_ProducersSecret(secret) if secret else Urls(split_urls(urls)))
     except (ConfigurationError, ValueError):
         # A producer needs no access to the secret. The error is not logged, because the variable may hold a password.
         log.warning("the outbox's owner is not checked: the broker's URL or secret is unusable; pass virtual_host=")

@@ -22,7 +22,6 @@ log = logging.getLogger("messaging.secret")
 AFTER_FAILURE_SECONDS = 5
 """Between two reads while connections fail."""
 LOGIN_SECONDS = 10
-_CLIENT = Config(connect_timeout=2, read_timeout=5, retries={"mode": "standard", "total_max_attempts": 3})
 
 
 @dataclass(frozen=True)
@@ -43,6 +42,8 @@ class BrokerSecret:
     Raises ConfigurationError if the first read fails. After that, the last value stays in use while Secrets Manager is
     unavailable, and until the broker accepts a new one.
     """
+
+    _config = Config(connect_timeout=2, read_timeout=5, retries={"mode": "standard", "total_max_attempts": 3})
 
     def __init__(
         self, secret_id: str, *, refresh_seconds: float = 60, server_name: str = "", client: Any = None
@@ -107,7 +108,7 @@ class BrokerSecret:
         arn = self._secret_id.split(":")
         region = arn[3] if arn[0] == "arn" and len(arn) > 3 else os.environ.get("AWS_REGION")
         try:
-            return boto3.Session(region_name=region).client("secretsmanager", config=_CLIENT)
+            return boto3.Session(region_name=region).client("secretsmanager", config=self._config)
         except (BotoCoreError, ValueError) as error:
             raise self._error(f"cannot be read ({error}); set AWS_REGION, or use the secret's ARN") from None
 

@@ -18,6 +18,7 @@ from sqlalchemy.orm.exc import StaleDataError
 from messaging.errors import InconclusiveError, OutcomeUnknownError, UnavailableError
 from messaging.inbox import RERUNS, Outcome, check_consumer, check_same
 from messaging.message import Event, Message, content_digest
+from messaging.ownership import presumed_destinations
 from messaging.postgresql.engine import Isolation, is_content, is_for_now, short, state
 from messaging.postgresql.guard import Guard
 from messaging.postgresql.outbox import Outbox
@@ -114,7 +115,7 @@ class Inbox:
         InconclusiveError if the library's own statements succeeded and the server refused one of the handler's.
         """
         virtual_hosts = [message.virtual_host] if message.virtual_host else []
-        self._outbox.open(*virtual_hosts)
+        self._outbox.open(*presumed_destinations(self._outbox.virtual_hosts, virtual_hosts))
 
         unknown = False
         reruns = 0

@@ -3,6 +3,8 @@
 import json
 import re
 import shlex
+import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
@@ -44,8 +46,8 @@ class DynamoDB:
     def outbox(self, **options):
         return messaging.Outbox(self.database, "outbox", **options)
 
-    def inbox(self):
-        return messaging.Inbox(self.database, "inbox", consumer="orders", outbox=self.outbox())
+    def inbox(self, outbox=None):
+        return messaging.Inbox(self.database, "inbox", consumer="orders", outbox=outbox or self.outbox())
 
     def service(self, url, handlers, outbox="outbox"):
         settings = messaging.Settings(url, inbox_table="inbox", outbox_table=outbox, **OWN)
@@ -67,8 +69,8 @@ class PostgreSQL:
     def outbox(self, name="billing"):
         return postgresql.Outbox(self.engine, name)
 
-    def inbox(self, name="billing"):
-        return postgresql.Inbox(self.outbox(name), consumer="orders")
+    def inbox(self, name="billing", outbox=None):
+        return postgresql.Inbox(outbox or self.outbox(name), consumer="orders")
 
     def service(self, url, handlers, name="billing"):
         return postgresql.Service(handlers, postgresql.Settings(url, **OWN), outbox=self.outbox(name))
@@ -164,6 +166,33 @@ def test_replicas_and_separate_processes_work_on_any_cluster(tables):
             assert len(set(server.broker.ids("events"))) == {"source": 4, "target": 2}[name]
 
 
+def test_a_service_consumes_in_one_virtual_host_and_publishes_in_another(tables):
+    outbox = tables.outbox()
+    with broker_of("events") as server:
+        relay = Relay(outbox, PikaPublisher([server.url]), Leases(outbox))
+        relay.sweep()
+        tables.inbox(outbox=outbox).process(a_message(virtual_host="orders"), handle)
+        relay.sweep()
+
+    assert len(server.broker.ids("events")) == 1
+    with pytest.raises(OwnershipError):
+        tables.outbox().open("orders")
+
+
+def test_the_refusal_says_how_to_admit_a_process_beside_the_owner(tables):
+    tables.outbox().open("events")
+    message = a_message(virtual_host="orders")
+    with pytest.raises(OwnershipError) as caught:
+        tables.inbox().process(message, handle)
+
+    remedy = re.search(r"`python -m messaging (hand-over [^`]*)`.* add `([^`]*)`", str(caught.value))
+    assert main(shlex.split(f"{remedy[1]} {remedy[2]} --yes")) == DONE
+
+    tables.inbox().process(message, handle)
+    tables.outbox().open("events")
+    assert waiting(tables) == 1
+
+
 @only_dynamodb
 def test_a_service_that_starts_during_an_outage_is_refused_after_it(tables, monkeypatch):
     monkeypatch.setattr("messaging.service.OUTAGE_PAUSE_SECONDS", 0.1)
@@ -206,6 +235,21 @@ def test_a_producer_is_known_by_the_broker_of_its_environment(tables, source, mo
     tables.write(producer("billing"))
 
     assert waiting(tables) == 2
+
+
+@only_dynamodb
+def test_a_producer_without_a_route_to_its_secret_commits_within_lambdas_default_timeout(tables, monkeypatch):
+    # With its backlog full, a listener ignores connection attempts.
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
+        monkeypatch.setenv("AWS_ENDPOINT_URL_SECRETS_MANAGER", "http://{}:{}".format(*full.getsockname()))
+        monkeypatch.setenv("MESSAGING_AMQP_SECRET", "cluster/users/name/credentials")
+
+        began, computed = time.monotonic(), time.process_time()
+        tables.write(tables.outbox())
+        idle_seconds = time.monotonic() - began - (time.process_time() - computed)
+
+    assert idle_seconds < 3
+    assert waiting(tables) == 1
 
 
 @only_dynamodb
