@@ -36,8 +36,7 @@ hold(#resource{virtual_host = VHost, name = Name} = XName) ->
 %% The held exchanges whose time is up, and those with a binding that stays, which must be deleted with that one.
 -spec due() -> [rabbit_exchange:name()].
 due() ->
-    Everything = #resource{virtual_host = ?KHEPRI_WILDCARD_STAR, name = ?KHEPRI_WILDCARD_STAR},
-    case rabbit_khepri:get_many(deadline_path(Everything), ?OPTIONS) of
+    case rabbit_khepri:get_many(deadline_path(?KHEPRI_WILDCARD_STAR, ?KHEPRI_WILDCARD_STAR), ?OPTIONS) of
         {ok, Found} when map_size(Found) > 0 -> due(maps:from_list(maps:values(Found)));
         _ -> []
     end.
@@ -89,4 +88,6 @@ deletions(Records) ->
           end,
     lists:foldl(Add, rabbit_binding:new_deletions(), Deleted ++ Kept).
 
-deadline_path(#resource{virtual_host = VHost, name = Name}) -> [temporary_queues, held_exchanges, VHost, Name].
+deadline_path(#resource{virtual_host = VHost, name = Name}) -> deadline_path(VHost, Name).
+
+deadline_path(VHost, Name) -> [temporary_queues, held_exchanges, VHost, Name].

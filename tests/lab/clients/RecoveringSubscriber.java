@@ -5,6 +5,10 @@ import java.util.concurrent.*;
 /** Subscribes through auto-delete exchanges on the first port, and leaves the move to the second to automatic recovery. */
 public class RecoveringSubscriber {
     public static void main(String[] ports) throws Exception {
+        // The client's log must not mix with what the test reads.
+        var report = System.out;
+        System.setOut(System.err);
+
         var remaining = new ArrayDeque<>(List.of(ports));
         AddressResolver addresses = () -> {
             String port = remaining.size() > 1 ? remaining.pop() : remaining.peek();
@@ -37,11 +41,11 @@ public class RecoveringSubscriber {
             channel.queueBind(queue, exchange, "");
             channel.basicConsume(queue, true, (tag, message) -> received.countDown(), tag -> {});
         }
-        System.out.println("subscribed");
+        report.println("subscribed");
 
-        System.out.println(recovered.await(90, TimeUnit.SECONDS) ? "recovered" : "not recovered");
+        report.println(recovered.await(90, TimeUnit.SECONDS) ? "recovered" : "not recovered");
         received.await(20, TimeUnit.SECONDS);
-        System.out.println("received " + (10 - received.getCount()));
+        report.println("received " + (10 - received.getCount()));
         System.exit(0);
     }
 }
