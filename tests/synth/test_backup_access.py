@@ -1,12 +1,14 @@
 """Who can read the backup buckets, and what happens when another account takes the name of one."""
 
 import json
+import socket
 import subprocess
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from boto3 import Session
+from botocore.config import Config
 from botocore.exceptions import ClientError
 from moto.core.utils import utcnow
 from moto.iam.aws_managed_policies import aws_managed_policies_data
@@ -141,6 +143,27 @@ def test_the_tag_lets_a_role_read_one_clusters_backups(aws, cluster, value, is_r
     if is_reader:
         aws.iam.delete_role(RoleName=cluster.outputs["BackupReaderRoleArn"].rpartition("/")[2])
         assert days_for(cluster, tagged, cluster.bucket) == [1]
+
+
+def test_without_a_route_to_sts_a_tagged_role_reads_and_another_is_told_why_not(aws, cluster):
+    """As on a host in a VPC without a NAT gateway, whose endpoints do not include STS."""
+    cluster.save("messages/a", 1)
+    statements = [{"Effect": "Allow", "Action": ["s3:*", "sts:AssumeRole"], "Resource": "*"}]
+    tagged = session(aws, "tagged", statements, Tags=[{"Key": READER_TAG, "Value": "rabbitmq-local"}])
+
+    def days_without_sts(who):
+        deployment = cluster.deployment
+        deployment.aws._session = who
+        deployment.aws.identity = who.client("sts", endpoint_url=nowhere, config=Config(retries={"max_attempts": 0}))
+        return [one.time.day for one in open_catalog(deployment, [cluster.bucket]).newest_first()]
+
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        nowhere = f"http://127.0.0.1:{closed.getsockname()[1]}"
+
+        assert days_without_sts(tagged) == [1]
+        with pytest.raises(OperationError, match=f"cannot reach AWS STS.*{READER_TAG}=rabbitmq-local"):
+            days_without_sts(session(aws, "untagged", statements))
 
 
 def test_a_restore_outlasts_the_reader_roles_session(aws, cluster):

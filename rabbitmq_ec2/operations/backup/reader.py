@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 import botocore.session
 from botocore.credentials import RefreshableCredentials
 from botocore.exceptions import ClientError
+from botocore.exceptions import ConnectionError as NoConnectionError
 
 from rabbitmq_ec2.cluster.aws import error_code
 from rabbitmq_ec2.operations.backup.catalog import Catalog
@@ -32,9 +33,13 @@ def open_catalog(deployment: Deployment, buckets: Sequence[str], owner: str | No
 
     roles = {bucket: role for bucket in buckets if is_own and (role := _reader_role(deployment, bucket))}
     readers: dict[str, S3Client] = {}
-    for bucket, role in roles.items():
-        if reader := none_if("AccessDenied", _s3_as, deployment, role):
-            readers[bucket] = reader
+    reaches_sts = True
+    try:
+        for bucket, role in roles.items():
+            if reader := none_if("AccessDenied", _s3_as, deployment, role):
+                readers[bucket] = reader
+    except NoConnectionError:
+        reaches_sts = False
 
     catalog = Catalog(deployment.aws.s3, buckets, owner=owner, readers=readers)
     for backup in catalog.samples():
@@ -43,7 +48,9 @@ def open_catalog(deployment: Deployment, buckets: Sequence[str], owner: str | No
         except ClientError as error:
             if error_code(error) != "403":
                 raise
-            remedy = _remedy(deployment, backup.bucket, roles.get(backup.bucket), is_own=is_own)
+            remedy = _remedy(
+                deployment, backup.bucket, roles.get(backup.bucket), is_own=is_own, reaches_sts=reaches_sts
+            )
             message = f"these credentials may not read the backups in {backup.bucket}"
             raise OperationError(message, remedy, ExitCode.NOT_DEPLOYED) from error
 
@@ -88,14 +95,21 @@ def _s3_as(deployment: Deployment, role: str) -> "S3Client":
     return client
 
 
-def _remedy(deployment: Deployment, bucket: str, role: str | None, *, is_own: bool) -> str:
+def _remedy(deployment: Deployment, bucket: str, role: str | None, *, is_own: bool, reaches_sts: bool) -> str:
     if not is_own:
         return "Allow them s3:GetObjectVersion on its objects, in their own policy and in the bucket's."
+
+    without_role = (
+        f"allow s3:GetObjectVersion instead, and tag your role or user {READER_TAG}="
+        f"{deployment.environment.cluster_name}. See docs/recovery.md#who-can-read-backups."
+    )
+    if not reaches_sts:
+        return (
+            "This machine cannot reach AWS STS to assume the reader role. "
+            f"Add an interface endpoint for sts to its VPC, or {without_role}"
+        )
 
     needed = f"sts:AssumeRole on {role}"
     if not role:
         needed = f"s3:GetBucketPolicy on {bucket}, and sts:AssumeRole on the role in its statement {READER_STATEMENT}"
-    return (
-        f"Allow them {needed}. If that role is gone, allow s3:GetObjectVersion instead, and tag your role or user "
-        f"{READER_TAG}={deployment.environment.cluster_name}. See docs/recovery.md#who-can-read-backups."
-    )
+    return f"Allow them {needed}. If that role is gone, {without_role}"
