@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 from rabbitmq_ec2.cluster.broker import Broker
-from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.operations.migrate.definitions.policy_matching import Definitions
 from rabbitmq_ec2.operations.migrate.definitions.users import same_logins, tags_of
 from rabbitmq_ec2.settings.rules.teams import RESERVED_RESOURCES
@@ -45,18 +44,22 @@ def _names(definitions: Definitions) -> set[str]:
 
 
 def _copied_before(source: Definitions, target: Definitions) -> set[str]:
-    """An administrator proves nothing, because it can have permissions in every team's virtual host."""
-    copied = same_logins(source, target) - _administrators(target)
+    copied = same_logins(source, target) - _operators(source, target)
     on_source, on_target = ({(one["vhost"], one["user"]) for one in side["permissions"]} for side in (source, target))
     return {vhost for vhost, user in on_source & on_target if user in copied}
 
 
-def _administrators(definitions: Definitions) -> set[str]:
-    return {user["name"] for user in definitions["users"] if "administrator" in tags_of(user)}
+def _operators(source: Definitions, target: Definitions) -> set[str]:
+    """Their permissions prove nothing: they can have some in every virtual host, and one login on several sources."""
+    of_source = _tagged(source, "administrator") | _tagged(source, "monitoring")
+    return _tagged(target, "administrator") | (of_source & same_logins(source, target))
+
+
+def _tagged(definitions: Definitions, tag: str) -> set[str]:
+    return {user["name"] for user in definitions["users"] if tag in tags_of(user)}
 
 
 def _foreign_objects(source: Definitions, target: Definitions) -> Iterator[tuple[str, str]]:
-    """Declared users are no sign, because a draft of the source declares them under other names."""
     for kind in ("queue", "exchange"):
         ours = {(one["vhost"], one["name"]) for one in source[f"{kind}s"]}
         for one in target[f"{kind}s"]:
@@ -64,10 +67,9 @@ def _foreign_objects(source: Definitions, target: Definitions) -> Iterator[tuple
             if not is_built_in and (one["vhost"], one["name"]) not in ours:
                 yield one["vhost"], f"the {kind} {one['name']}"
 
-    declared = {user["name"] for user in target["users"] if any(tag.startswith(MANAGED) for tag in tags_of(user))}
-    expected = declared | _administrators(target)
+    operators = _operators(source, target)
     for right in target["permissions"]:
-        if right["user"] not in expected:
+        if right["user"] not in operators:
             yield right["vhost"], f"the user {right['user']}"
 
 

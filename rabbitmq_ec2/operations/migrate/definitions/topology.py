@@ -166,7 +166,7 @@ def compare(sides: Sides, migration: Migration | None = None, grant_again: Colle
     dropping = _unaccepted(changes, migration.accept_drops if migration else (), {item.key for item in there})
     stopped = {(change.vhost, "queue", name) for change in dropping for name in change.names}
 
-    excluded = left_out(source, target, sides.target)
+    excluded = left_out(source, target, sides.target, closed)
     names = {user.name for user in excluded}
     allowed = [item for item in copies if item.user not in names and item.vhost not in closed]
     gone = granted.read(sides.target.broker) - {item.key for item in there}
@@ -230,7 +230,10 @@ def _unaccepted(changes: Sequence[Change], accepted: Collection[str], there: Col
 
 def remedy_for(change: Change) -> str:
     """What lets `topology` copy the queues of a change in `Difference.dropping`."""
-    steps = "Raise the target's limits, or list the queue under `accept_drops` in the migration file"
+    steps = (
+        "If the target's limit is enough for the queue, list it under `accept_drops` in the migration file. "
+        "Otherwise raise that limit, and still list a stream that has no size limit on the source"
+    )
     if change.is_refused:
         steps = "The target refuses a new stream that asks for more than its limit, so raise that limit"
     return f"{steps} (docs/migration-topology.md#limits-that-drop-messages). Then run `topology` again."

@@ -89,12 +89,12 @@ def same_logins(source: Definitions, target: Definitions) -> set[str]:
     return {user["name"] for user in source["users"] if (user["name"], user["password_hash"]) in logins}
 
 
-def left_out(source: Definitions, target: Definitions, side: Side) -> list[LeftOut]:
-    """The source's users that would harm the target, which is `side`."""
+def left_out(source: Definitions, target: Definitions, side: Side, closed: Collection[str]) -> list[LeftOut]:
+    """The source's users that would harm the target, which is `side`. Its virtual hosts in `closed` are others'."""
     managed = _managed_logins(target, side)
     administrator = side.broker.get("whoami", dict)["name"]
     existing = {user["name"] for user in target["users"]}
-    namesakes = _namesakes(source, target)
+    namesakes = _namesakes(source, target, closed)
 
     found = []
     for user in source["users"]:
@@ -114,8 +114,8 @@ def left_out(source: Definitions, target: Definitions, side: Side) -> list[LeftO
     return found
 
 
-def _namesakes(source: Definitions, target: Definitions) -> set[str]:
-    on_source = {(right["user"], right["vhost"]) for right in source["permissions"]}
+def _namesakes(source: Definitions, target: Definitions, closed: Collection[str]) -> set[str]:
+    on_source = {(right["user"], right["vhost"]) for right in source["permissions"] if right["vhost"] not in closed}
     elsewhere = {right["user"] for right in target["permissions"] if (right["user"], right["vhost"]) not in on_source}
     return elsewhere - same_logins(source, target)
 

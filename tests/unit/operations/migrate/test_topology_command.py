@@ -94,6 +94,7 @@ USES = {
     "the queue private": lambda api: api.export["queues"].append(QUEUE | {"name": "private"}),
     "the exchange theirs": lambda api: api.export["exchanges"].append(QUEUE | EXCHANGE),
     "the user team": lambda api: add_user(api, "team"),
+    "the user declared": lambda api: add_user(api, "declared", "managed:cluster"),
     "messages in queue q": lambda api: api.lists["queues"].append(QUEUE | {"messages": 1}),
     "a connection of team": lambda api: api.lists["connections"].append({"vhost": "/", "user": "team"}),
 }
@@ -128,13 +129,34 @@ def test_a_virtual_host_that_the_target_uses_gets_nothing_until_the_file_lists_i
 
 
 @pytest.mark.usefixtures("shared_name")
-def test_a_virtual_host_from_a_draft_is_not_in_use(target, topology):
-    add_user(target, "renamed", "managed:cluster")
+def test_the_sources_own_queues_are_no_sign_of_use(target, topology):
     for name in ("q", "dead-letter"):
         target.export["queues"].append(QUEUE | {"name": name})
 
     topology("--yes", vhost="shop")
     assert "legacy" in users_with_access(target)
+
+
+@pytest.mark.usefixtures("shared_name")
+def test_a_namesake_in_a_virtual_host_of_the_same_name_gets_no_permission_in_another(source, target, topology):
+    add_user(target, "legacy", password_hash="other")
+    source.export["permissions"].append(source.export["permissions"][-1] | {"vhost": "shop"})
+
+    assert "user legacy is not copied" in topology("--yes", vhost="shop")
+    assert {right["vhost"] for right in target.export["permissions"]} == {"/"}
+
+
+@pytest.mark.usefixtures("shared_name")
+@pytest.mark.parametrize("tag", ["administrator", "monitoring"])
+@pytest.mark.parametrize("is_used", [False, True])
+def test_an_operators_login_from_an_earlier_source_proves_nothing(source, target, topology, tag, is_used):
+    add_user(source, "provisioned", tag)
+    add_user(target, "provisioned", "management")
+    if is_used:
+        add_user(target, "team")
+
+    topology("--yes", vhost="shop")
+    assert ("legacy" in users_with_access(target)) != is_used
 
 
 @pytest.mark.usefixtures("shared_name")
