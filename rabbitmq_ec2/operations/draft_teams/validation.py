@@ -22,9 +22,9 @@ class _Sections(Section):
 
 
 def as_environment(sections: dict[str, Any]) -> Environment:
-    """The draft as an environment, with the default queue limits and no other settings. Raises ValidationError."""
+    """The draft as an environment, with production's queue limits and no other settings. Raises ValidationError."""
     valid = _Sections.model_validate(sections)
-    queues, versions = Queues(max_delayed_messages=1000), Versions.model_construct()
+    queues, versions = Queues(max_stream_bytes=1024**3, max_delayed_messages=1000), Versions.model_construct()
     return Environment.model_construct(queues=queues, versions=versions, **dict(valid))
 
 

@@ -8,6 +8,7 @@ from typer.testing import CliRunner
 from rabbitmq_ec2.cli import app
 from rabbitmq_ec2.operations.migrate.cli import topology_command
 from rabbitmq_ec2.operations.migrate.definitions.topology import compare, quorum_arguments
+from rabbitmq_ec2.settings.load import load_environment
 from tests.unit.operations.migrate.fake_definitions import migration_of
 from tests.unit.operations.migrate.test_checks import World
 from tests.unit.operations.test_effective_policies import CAPS, export_of, our_cluster, policy, queue, sides_of
@@ -19,7 +20,7 @@ DROPPING = [
     ({"max_length_bytes": BYTES + 1, "overflow": "drop-head"}, f"max-length-bytes {BYTES + 1} -> {BYTES}"),
     ({"max_length_bytes": 1024**3, "overflow": "drop-head"}, f"max-length unset -> {LENGTH}"),
     ({"max_length": LENGTH + 1, "dead_letter_exchange": "amq.topic"}, f"max-length {LENGTH + 1} -> {LENGTH}"),
-    ({"queue_type": "stream"}, f"max-length-bytes unset -> {BYTES}"),
+    ({"queue_type": "stream"}, "max-length-bytes unset -> "),
 ]
 
 KEEPING = [
@@ -30,7 +31,7 @@ KEEPING = [
     {"max_length": LENGTH + 1},
     {"max_length": LENGTH + 1, "overflow": "reject-publish"},
     {"queue_type": "quorum", "delivery_limit": 100},
-    {"queue_type": "stream", "max_length_bytes": BYTES},
+    {"queue_type": "stream", "max_length_bytes": 1024**3},
 ]
 
 
@@ -111,6 +112,13 @@ def test_a_policy_of_the_target_can_shorten_a_lifetime(arguments, definition, dr
     target["policies"].append(policy("theirs", "", 5, definition))
     sides, _ = sides_of(export_of(queues=[queue("q", **arguments)]), target)
     assert bool(compare(sides, migration_of()).dropping) == drops
+
+
+def test_a_draft_is_compared_with_the_stream_limit_of_a_new_production_file(tmp_path):
+    limit = load_environment("production").queues.max_stream_bytes
+    drafted = draft(tmp_path, {"queue_type": "stream", "max_length_bytes": limit + 1})
+    assert drafted.exit_code == 5
+    assert f"max-length-bytes {limit + 1} -> {limit}" in " ".join(drafted.stderr.split())
 
 
 def test_the_file_cannot_accept_a_stream_that_the_target_refuses(topology):
