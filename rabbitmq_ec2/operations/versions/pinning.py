@@ -31,7 +31,8 @@ def pin(file: Path, environment: Environment, patches: Mapping[str, Patch]) -> N
     text = FileLines(file)
 
     for (name, key), (old, new) in changes.items():
-        if number := places.get(("versions", name, key)):
+        number = places.get(("versions", name, key), 0)
+        if 0 < number <= len(text.lines):  # YAML also ends a line at a lone CR
             pattern = rf"(\b{key}[\"']?: *[\"']?){re.escape(old)}(?![\w.])"
             text.lines[number - 1] = re.sub(pattern, r"\g<1>" + new.replace("\\", r"\\"), text.lines[number - 1])
 

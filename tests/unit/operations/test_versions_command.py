@@ -243,8 +243,9 @@ def test_a_server_that_claims_every_version_ends_the_search(site, monkeypatch):
     assert_refused(site, "claims to have every version")
 
 
-def test_a_layout_that_cannot_be_edited_changes_nothing(site):
-    site.file.write_text(site.file.read_text().replace("version: 27.3.4.19", "version:\n      27.3.4.19"))
+@pytest.mark.parametrize(("old", "new"), [("version: 27.3.4.19", "version:\n      27.3.4.19"), ("\n", "\r")])
+def test_a_layout_that_cannot_be_edited_changes_nothing(site, old, new):
+    site.file.write_text(site.file.read_text().replace(old, new))
     assert_refused(site, "Set versions.erlang.version to 27.3.4.20")
 
 
