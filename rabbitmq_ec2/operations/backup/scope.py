@@ -4,7 +4,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from rabbitmq_ec2.cluster.backup.archive import Queue
-from rabbitmq_ec2.cluster.backup.definitions import IDENTITY, Definitions, has_topology
+from rabbitmq_ec2.cluster.backup.definitions import IDENTITY, TABLE, Definitions, Item, has_topology
 from rabbitmq_ec2.cluster.backup.findings import DEFINITION, Finding
 from rabbitmq_ec2.cluster.limits import DELAYED, RESTORED_COPY
 from rabbitmq_ec2.cluster.rotation import USERS
@@ -28,6 +28,15 @@ def queues_of(definitions: Definitions) -> set[Queue]:
     return {(q["vhost"], q["name"]) for q in definitions["queues"]} | {
         (x["vhost"], DELAYED + x["name"]) for x in delayed
     }
+
+
+def _without_stream_limit(queue: Item) -> Item:
+    """For a copy, which lacks the regular policy that may have raised a stream's own limit."""
+    arguments = dict(queue.get("arguments", ()))
+    if queue.get("type") != "stream" or arguments.pop("x-max-length-bytes", None) is None:
+        return queue
+
+    return {field: value for field, value in queue.items() if field != TABLE} | {"arguments": arguments}
 
 
 @dataclass(frozen=True)
@@ -112,7 +121,8 @@ class Scope:
 
     def _copy(self, whole: Definitions, selected: Definitions) -> Definitions:
         """Without what could let applications in, or move or delete messages. The caps apply from the start."""
-        parts = {section: selected[section] for section in ("exchanges", "queues", "bindings")} | {
+        parts = {section: selected[section] for section in ("exchanges", "bindings")} | {
+            "queues": [_without_stream_limit(item) for item in selected["queues"]],
             "parameters": [item for item in whole["parameters"] if item["component"] == "operator_policy"],
             "permissions": [item for item in whole["permissions"] if item["user"].removesuffix("-2") in USERS],
         }
