@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from rabbitmq_ec2.cluster.broker import Broker, quoted
@@ -27,7 +27,7 @@ def dropping_queues(broker: Broker, vhost: str) -> list[Queue]:
     rabbit_amqqueue_process.erl). This is the only request for statistics, so make it only for a new or changed limit.
     """
     listed = broker.get(f"queues/{quoted(vhost)}?columns={_COLUMNS}", list)
-    measured = broker.list_if_offered(f"dropping-queues/{quoted(vhost)}")
+    measured: Sequence[Queue] | None = broker.list_if_offered(f"dropping-queues/{quoted(vhost)}")
     if measured is None:
         measured = [_without_plugin(queue) for queue in listed if queue.get("type") == "stream"]
 
