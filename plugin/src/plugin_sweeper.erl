@@ -22,6 +22,7 @@ handle_cast(_, Orphans) -> {noreply, Orphans}.
 %% One node sweeps. It is normal for that to fail while the metadata store has no leader.
 handle_info({sweep, What}, Orphans) ->
     try
+        What =:= policies andalso quorum_compat_overflow:remember_limits(), % on every node
         case lists:sort(rabbit_nodes:list_running()) of
             [First | _] when First =:= node() -> {noreply, sweep(What, Orphans)};
             _ -> {noreply, []}

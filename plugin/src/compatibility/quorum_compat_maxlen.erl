@@ -4,15 +4,10 @@
 %% Only a mark in the queue's record is stored, and the guard of args_policy_lookup/3 does the rest. A leader of release
 %% 0.12 ignores the mark and nacks. An operator policy would be removed by that release, or given to a later queue.
 -module(quorum_compat_maxlen).
--export([check/1, mark/1, mark/2, mark_of/1, overflow/1]).
--export_type([mark/0]).
-
-%% `declared`: the queue had both settings from the start. `by_policy`: it needs a policy that names the exchange,
-%% which ends at-least-once dead-lettering anyway. A later limit alone would delete the dead letters that it holds.
-%% `none`: the queue is from an earlier release, and keeps its nacks.
--type mark() :: declared | by_policy | none.
+-export([check/1, mark/1, is_marked/1, overflow/1, exchange/1]).
 
 -define(MARK, dead_letters_overflow).
+-define(LIMITS, [<<"max-length">>, <<"max-length-bytes">>]).
 -define(EXCHANGE, <<"dead-letter-exchange">>).
 -define(STRATEGY, <<"dead-letter-strategy">>).
 %% FILTER and DISCARD of rabbitmq_ec2/cluster/limits.py, which both discard a queue's overflow.
@@ -31,37 +26,21 @@ check(Q) ->
         false -> ok
     end.
 
-%% Marks a new queue, whose record has its policies.
+%% Marks a new queue. One from an earlier release has no mark, and keeps its nacks.
 -spec mark(amqqueue:amqqueue()) -> amqqueue:amqqueue().
 mark(Q) ->
-    case has_own_limit(Q) andalso has_own_exchange(Q) of
-        true -> mark(Q, declared);
-        false -> mark(Q, by_policy)
-    end.
-
--spec mark(amqqueue:amqqueue(), mark()) -> amqqueue:amqqueue().
-mark(Q, Mark) ->
-    case Mark =/= none andalso lists:member(amqqueue:get_type(Q), [rabbit_quorum_queue, rabbit_classic_queue]) of
-        true -> amqqueue:set_options(Q, (amqqueue:get_options(Q))#{?MARK => Mark});
+    case lists:member(amqqueue:get_type(Q), [rabbit_quorum_queue, rabbit_classic_queue]) of
+        true -> amqqueue:set_options(Q, (amqqueue:get_options(Q))#{?MARK => true});
         false -> Q
     end.
 
--spec mark_of(amqqueue:amqqueue()) -> mark().
-mark_of(Q) ->
-    case amqqueue:get_options(Q) of
-        #{?MARK := Mark} -> Mark;
-        _ -> none
-    end.
+-spec is_marked(amqqueue:amqqueue()) -> boolean().
+is_marked(Q) -> is_map_key(?MARK, amqqueue:get_options(Q)).
 
 %% The value that replaces `overflow` in the cluster's operator policy, in a list of at most one.
 -spec overflow(amqqueue:amqqueue()) -> [binary()].
 overflow(Q) ->
-    IsEligible = case mark_of(Q) of
-                     declared -> true;
-                     by_policy -> is_own(of_policy(?EXCHANGE, Q));
-                     none -> false
-                 end,
-    Applies = IsEligible andalso has_own_limit(Q) andalso has_own_exchange(Q) andalso not asks_for_nacks(Q),
+    Applies = is_marked(Q) andalso has_own_exchange(Q) andalso has_own_limit(Q) andalso not asks_for_nacks(Q),
 
     case Applies andalso plugin_parts:runs(?MODULE) of
         true -> [on_stock(amqqueue:get_type(Q), of_policy(<<"overflow">>, Q))];
@@ -71,9 +50,17 @@ overflow(Q) ->
 on_stock(rabbit_classic_queue, <<"reject-publish-dlx">> = Overflow) -> Overflow;
 on_stock(_, _) -> <<"drop-head">>.
 
-has_own_limit(Q) -> is_integer(setting(<<"max-length">>, Q)) orelse is_integer(setting(<<"max-length-bytes">>, Q)).
+%% A policy's limit counts only beside the policy's own exchange, which ends at-least-once dead-lettering anyway.
+%% A team's general limit must not end it for a retry queue.
+has_own_limit(Q) ->
+    Limits = [argument(Key, Q) || Key <- ?LIMITS] ++ [of_policy(Key, Q) || is_own(of_policy(?EXCHANGE, Q)), Key <- ?LIMITS],
+    lists:any(fun is_integer/1, Limits).
 
-has_own_exchange(Q) -> is_own(setting(?EXCHANGE, Q)).
+has_own_exchange(Q) -> is_own(exchange(Q)).
+
+%% The dead-letter exchange in the queue's arguments or regular policy.
+-spec exchange(amqqueue:amqqueue()) -> term().
+exchange(Q) -> setting(?EXCHANGE, Q).
 
 is_own(Exchange) -> is_binary(Exchange) andalso not lists:member(Exchange, ?OF_CLUSTER).
 

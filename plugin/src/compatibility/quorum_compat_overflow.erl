@@ -3,7 +3,8 @@
 %% queue gets an exemption: a copy of the cluster's policy with its own value.
 -module(quorum_compat_overflow).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([prepare/2, prepare/1, as_asked/2, asks_for_drop_head/1, cap/1, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
+-export([prepare/2, prepare/1, as_asked/2, asks_for_drop_head/1, dead_letters_overflow/1, cap/1]).
+-export([remember_limits/0, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
 
 -record(kind, {type, prefix, default, apply_to}).
 -define(DROP_HEAD, #kind{type = rabbit_quorum_queue, prefix = <<"drop-head:">>, default = <<"quorum-queues">>,
@@ -44,7 +45,19 @@ prepare_new(_, _) -> unchanged.
 %% The queue with the operator policy under which RabbitMQ is to look up `overflow` or a length limit. Nothing is stored.
 -spec as_asked(binary(), amqqueue:amqqueue()) -> amqqueue:amqqueue().
 as_asked(<<"overflow">>, Q) -> with_own_overflow(without_stale_exemption(Q));
-as_asked(_, Q) -> without_stale_exemption(Q).
+as_asked(_, Q) -> without_imported_limits(without_stale_exemption(Q)).
+
+without_imported_limits(Q) ->
+    Policy = amqqueue:get_operator_policy(Q),
+    case is_list(Policy) andalso quorum_compat_imports:is_imported(Policy) of
+        true -> with_definition(Q, field(definition, Policy));
+        false -> Q
+    end.
+
+-spec remember_limits() -> ok.
+remember_limits() ->
+    IsOfCluster = fun(P) -> is_for_queues(P) orelse field(name, P) =:= ?STREAM#kind.default orelse exempted(?DROP_HEAD, P) =/= [] end,
+    quorum_compat_imports:remember(lists:filter(IsOfCluster, rabbit_policy:list_op())).
 
 %% An import can bring back the exemption of an earlier queue, and RabbitMQ applies it before any sweep could remove it.
 %% A drop-head queue's is not derived again, because its leader asks every five seconds.
@@ -68,11 +81,17 @@ with_own_overflow(Q) ->
     maybe
         [Overflow] ?= quorum_compat_maxlen:overflow(Q),
         [_ | _] = Policy ?= amqqueue:get_operator_policy(Q),
-        true ?= field(name, Policy) =:= <<"classic-queues">> orelse is_default(field(name, Policy), ?DROP_HEAD#kind.default),
+        true ?= is_for_queues(Policy),
         with_definition(Q, lists:keystore(<<"overflow">>, 1, field(definition, Policy), {<<"overflow">>, Overflow}))
     else
         _ -> Q
     end.
+
+is_for_queues(Policy) -> field(name, Policy) =:= <<"classic-queues">> orelse is_default(field(name, Policy), ?DROP_HEAD#kind.default).
+
+%% Whether quorum_compat_maxlen decides the queue's overflow.
+-spec dead_letters_overflow(amqqueue:amqqueue()) -> boolean().
+dead_letters_overflow(Q) -> with_own_overflow(Q) =/= Q.
 
 with_definition(Q, Definition) ->
     amqqueue:set_operator_policy(Q, lists:keystore(definition, 1, amqqueue:get_operator_policy(Q), {definition, Definition})).
@@ -150,7 +169,8 @@ update(Kind, Q, Policies) ->
     end.
 
 found(Kind, QName, Policies) ->
-    [lists:sort(field(definition, P)) || P <- Policies, field(name, P) =:= policy_name(Kind, QName)].
+    [lists:sort(rabbit_data_coercion:to_proplist(proplists:get_value(definition, P)))
+     || P <- Policies, field(name, P) =:= policy_name(Kind, QName)].
 
 %% The exemption's definition, in a list of at most one. An administrator's operator policy for the queue takes precedence.
 wanted(#kind{default = Default} = Kind, Q, Policies) ->
@@ -192,6 +212,5 @@ exempted(#kind{prefix = Prefix}, Policy) ->
 
 policy_name(#kind{prefix = Prefix}, #resource{name = Name}) -> <<Prefix/binary, Name/binary>>.
 
-%% RabbitMQ stores the definition of an imported operator policy as a map, and any other as a list.
-field(definition, Policy) -> rabbit_data_coercion:to_proplist(proplists:get_value(definition, Policy));
+field(definition, Policy) -> quorum_compat_imports:definition(Policy);
 field(Key, Policy) -> proplists:get_value(Key, Policy).

@@ -1,7 +1,7 @@
 %% What a lower limit could delete, for monitoring users. RabbitMQ reports no size of a stream. It only reads.
 %%
-%% GET /api/dropping-queues/VHOST lists the streams, and the quorum queues that drop their oldest messages under the
-%% cluster's operator policy. `messages` and `message_bytes` are null for one that does not answer.
+%% GET /api/dropping-queues/VHOST lists the streams, and the queues that the plugin lets drop their oldest messages.
+%% `messages` and `message_bytes` are null for one that does not answer, and left out for a classic queue.
 -module(quorum_compat_sizes_api).
 -behaviour(rabbit_mgmt_extension).
 -include_lib("rabbit_common/include/resource.hrl").
@@ -32,15 +32,15 @@ drops(Q) ->
     case amqqueue:get_type(Q) of
         rabbit_stream_queue -> true;
         rabbit_quorum_queue -> quorum_compat_overflow:asks_for_drop_head(Q);
-        _ -> false
+        _ -> quorum_compat_overflow:dead_letters_overflow(Q)
     end.
 
 item(Q) ->
-    {Messages, Bytes} = try held(amqqueue:get_type(Q), Q) catch _:_ -> {null, null} end,
+    Held = try held(amqqueue:get_type(Q), Q) catch _:_ -> #{messages => null, message_bytes => null} end,
     #resource{name = Name} = amqqueue:get_name(Q),
-    message_backup_text:escape(#{name => Name, messages => Messages, message_bytes => Bytes,
-                                 operator_policy => case rabbit_policy:name_op(Q) of <<Policy/binary>> -> Policy; _ -> null end,
-                                 effective_policy_definition => limits(Q)}).
+    message_backup_text:escape(Held#{name => Name, dead_letters_overflow => quorum_compat_overflow:dead_letters_overflow(Q),
+                                     operator_policy => case rabbit_policy:name_op(Q) of <<Policy/binary>> -> Policy; _ -> null end,
+                                     effective_policy_definition => limits(Q)}).
 
 %% RabbitMQ's statistics show a changed policy only after some seconds.
 limits(Q) ->
@@ -49,8 +49,9 @@ limits(Q) ->
                       Limit <- [rabbit_queue_type_util:args_policy_lookup(Key, PolicyWins, Q)], is_integer(Limit)}.
 
 %% No limit counts a stream's messages. A queue's unacknowledged ones count, because they can return.
-held(rabbit_stream_queue, Q) -> {0, quorum_compat_stream:bytes(Q)};
+held(rabbit_stream_queue, Q) -> #{messages => 0, message_bytes => quorum_compat_stream:bytes(Q)};
 held(rabbit_quorum_queue, Q) ->
     {ok, #{num_messages := Messages, enqueue_message_bytes := Ready, checkout_message_bytes := Unacknowledged}} =
         quorum_compat_queue:query(Q, overview),
-    {Messages, Ready + Unacknowledged}.
+    #{messages => Messages, message_bytes => Ready + Unacknowledged};
+held(_, _) -> #{}.

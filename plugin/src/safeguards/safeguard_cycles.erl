@@ -27,10 +27,10 @@ detect_cycles(Detect, Reason, Msg, Queues) ->
                 %% Other subscribers get one copy, as without this guard. In a loop without a wait, it comes at the end.
                 {ok, Next} when Lap =:= 1, Reason =/= delivery_limit -> continue([Next | Passed], Queues);
                 {ok, Next} -> continue([Next], Queues);
-                none -> stop(Reason, Detected, Queues)
+                none -> quorum_compat_unrouted:targets(stop(Reason, Detected, Queues))
             end;
         NoCycle ->
-            NoCycle
+            quorum_compat_unrouted:targets(NoCycle)
     end.
 
 %% Of the refused queues that the message may return to, the one that it left last.

@@ -25,9 +25,9 @@ declare(Declare, Asked, Node) ->
     end.
 
 %% Runs Declare() for a queue from a backup. That keeps the overflow that it had, and no limit refuses it.
--spec restore(quorum_compat_maxlen:mark(), fun(() -> Result)) -> Result.
-restore(Mark, Declare) ->
-    put(?RESTORED, Mark),
+-spec restore(boolean(), fun(() -> Result)) -> Result.
+restore(IsMarked, Declare) ->
+    put(?RESTORED, IsMarked),
     try Declare() after erase(?RESTORED) end.
 
 admit(Q) ->
@@ -44,9 +44,12 @@ admit_new(Q, undefined) ->
         ok ?= quorum_compat_overflow:prepare(Q),
         {ok, quorum_compat_maxlen:mark(Q)}
     end;
-admit_new(Q, Mark) ->
+admit_new(Q, IsMarked) ->
     _ = quorum_compat_overflow:prepare(Q),
-    {ok, quorum_compat_maxlen:mark(Q, Mark)}.
+    case IsMarked of
+        true -> {ok, quorum_compat_maxlen:mark(Q)};
+        false -> {ok, Q}
+    end.
 
 create(Declare, Q, Node) ->
     Result = case amqqueue:get_type(Q) of

@@ -5,8 +5,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.lab.apart.test_queue_semantics import declare, depth, drain, eventually, send
-from tests.lab.apart.test_team_limits import BODY, MIB, STREAM, deploy, fill, kept, names
+from rabbitmq_ec2.cluster.backup.definitions import export
+from rabbitmq_ec2.cluster.limits import CLASSIC_QUEUES, DEAD_LETTER, QUORUM_QUEUES, policies
+from rabbitmq_ec2.operations.backup.scope import Scope
+from rabbitmq_ec2.operations.backup.transfer import restore_definitions
+from tests.lab.apart.test_queue_semantics import declare, depth, drain, eventually, management, send, warnings_for
+from tests.lab.apart.test_team_limits import BODY, MIB, STREAM, deploy, fill, ignore, kept, names
 from tests.lab.apart.values.outcomes import RefusedError
 from tests.lab.apart.values.team import Team, broker_with_all_protocols
 
@@ -193,6 +197,46 @@ def test_an_imported_exemption_does_not_trim_a_longer_stream(team, channel, argu
     assert kept(channel, stream) == 20 * len(BODY)
 
 
+def test_an_imported_lower_limit_trims_nothing(broker):
+    team = Team(broker, "raised")
+    deploy(broker, team.name, queues={"max_stream_bytes": MIB, "max_length": 1000})
+    older = [saved(team, "parameters", name) for name in ("streams", QUORUM_QUEUES, CLASSIC_QUEUES)]
+    deploy(broker, team.name)
+    queues = {"ring": {"x-overflow": "drop-head"}, "classic": {"x-queue-type": "classic", "x-overflow": "drop-head"}}
+
+    with broker.channel(vhost=team.name) as channel:
+        declare(channel, "history", STREAM | {"x-stream-max-segment-size-bytes": 100_000})
+        fill(channel, "history", 10)
+        for queue, arguments in queues.items():
+            declare(channel, queue, arguments)
+            channel.queue_bind(queue, "amq.fanout")
+        send(channel.connection.channel(), "", 1100, "amq.fanout")
+        eventually(lambda: [depth(channel, queue) for queue in queues] == [1100, 1100])
+        sweep = "plugin_sweeper:handle_info({sweep, policies}, [])."
+        broker.evaluate(sweep)
+
+        for policy in older:
+            team.operator.request("POST", "definitions", policy)
+        broker.evaluate(sweep)
+
+        fill(channel, "history", 10)
+        assert kept(channel, "history") == 20 * len(BODY)
+        assert [depth(channel, queue) for queue in queues] == [1100, 1100]
+
+
+def test_an_inspection_copy_has_no_limit_that_a_policy_has_replaced(broker, team, channel):
+    stream = team.new_name()
+    declare(channel, stream, STREAM | {"x-max-length-bytes": 200_000, "x-stream-max-segment-size-bytes": 100_000})
+    set_policy(team, stream, {"max-length-bytes": 8 * MIB})
+    copy = Scope(team.name, (stream,), into="inspected").select(export(management(broker))[1])
+
+    assert restore_definitions(management(broker), copy, ignore) == []
+
+    with broker.channel(vhost="inspected") as inspected:
+        fill(inspected, stream, 20)
+        assert kept(inspected, stream) == 20 * len(BODY)
+
+
 # -- Overflow into a queue's own dead-letter exchange --
 
 
@@ -233,6 +277,44 @@ def test_a_policy_with_a_limit_and_an_exchange_dead_letters_the_overflow(team, c
     assert_dead_letters_overflow(channel, queue)
 
 
+@pytest.mark.parametrize("kind", ["quorum", "classic"])
+@pytest.mark.parametrize("target", ["missing", "unbound", "no queue", "itself"])
+def test_overflow_without_a_route_is_kept(team, channel, kind, target):
+    queue = team.new_name()
+    exchange = {"missing": "missing", "unbound": "amq.direct"}.get(target, "")
+    key = queue if target == "itself" else "nowhere"
+    route = {"x-dead-letter-exchange": exchange, "x-dead-letter-routing-key": key}
+    declare(channel, queue, {"x-queue-type": kind, "x-max-length": 3} | route)
+    channel.queue_purge(DEAD_LETTER)
+
+    assert_drops_head(channel, queue)
+
+    eventually(lambda: depth(channel, DEAD_LETTER) == 17)
+    assert drain(channel, DEAD_LETTER) == list(range(17))
+
+
+@pytest.mark.parametrize("kind", ["quorum", "classic"])
+def test_an_exchange_that_is_declared_after_its_queue_gets_the_overflow_at_once(team, channel, kind):
+    queue = team.new_name()
+    declare(channel, queue, spilling(channel, queue) | {"x-queue-type": kind, "x-dead-letter-exchange": queue})
+    channel.exchange_declare(queue, "fanout")
+    channel.queue_bind(f"{queue}.spill", queue)
+    assert_dead_letters_overflow(channel, queue)
+
+
+def test_status_names_only_the_queues_whose_policy_asks_for_drop_head_in_vain(broker):
+    team = Team(broker, "warned")
+    queues = {"quorum": ("amqp091", "quorum"), "classic": ("amqp091", "classic"), "old": ("restore", "quorum")}
+    with broker.channel(vhost=team.name) as channel:
+        for queue, (way, kind) in queues.items():
+            set_policy(team, queue, spilling(channel, queue) | {"overflow": "drop-head"})
+            create(team, way, queue, {"x-queue-type": kind})
+
+    path = f"queues/{team.name}?columns=name,effective_policy_definition"
+    eventually(lambda: all(queue.get("effective_policy_definition") for queue in broker.api("GET", path)))
+    assert [queue for queue in queues if "asks for overflow" in warnings_for(broker, queue)] == ["old"]
+
+
 @pytest.mark.parametrize(
     ("arguments", "policy", "kind"),
     [
@@ -253,10 +335,17 @@ def test_a_queue_that_asks_for_nacks_keeps_them(team, channel, arguments, policy
     assert_rejects(channel, queue)
 
 
-def test_a_later_limit_does_not_end_at_least_once_dead_lettering(team, channel):
+@pytest.mark.parametrize("policy_is_first", [True, False])
+@pytest.mark.parametrize("merged", [{}, policies()[QUORUM_QUEUES]["definition"]], ids=["by hand", "deployed"])
+def test_a_policys_limit_alone_does_not_end_at_least_once_dead_lettering(team, channel, merged, policy_is_first):
     queue = team.new_name()
-    declare(channel, queue, {"x-dead-letter-exchange": "missing"})
-    set_policy(team, queue, {"max-length": 3})
+    steps = [
+        lambda: set_policy(team, queue, {"max-length": 3} | merged),
+        lambda: declare(channel, queue, {"x-dead-letter-exchange": "amq.direct"}),
+    ]
+    for step in steps if policy_is_first else reversed(steps):
+        step()
+
     assert_rejects(channel, queue)
 
 
