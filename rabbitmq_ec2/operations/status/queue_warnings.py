@@ -1,10 +1,11 @@
 """Queues that misbehave without any client getting an error. These are application problems, not cluster health."""
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache, partial
 from typing import Any
 
-from rabbitmq_ec2.cluster.broker import Broker
+from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.cluster.held_dead_letters import RUNBOOK, STUCK_SECONDS, Held, held_dead_letters
@@ -54,6 +55,7 @@ def queue_warnings(broker: Broker) -> list[str]:
     except Unreachable as error:
         return [f"queue statistics are unavailable: {error}"]
     prefetches = _large_prefetches(broker) if returned or timeouts else {}
+    dead_lettering_overflow = cache(partial(_dead_lettering_overflow, broker))
     letters = None if held is None else {(one.vhost, one.name): one for one in held}
     return [
         f"queue {queue['name']} in {queue['vhost']}: {problem}"
@@ -63,7 +65,7 @@ def queue_warnings(broker: Broker) -> list[str]:
             *_stuck(queue),
             *_stuck_dead_letters(queue, letters),
             *_starved(queue, has_lost_consumer=(queue["vhost"], queue["name"]) in lost),
-            *_overridden(queue, policies.get((queue["vhost"], queue.get("policy")), {})),
+            *_overridden(queue, policies.get((queue["vhost"], queue.get("policy")), {}), dead_lettering_overflow),
         )
     ] + [*_near_delivery_limit(returned, prefetches), *_timed_out(timeouts, prefetches), *_unreplicated(queues)]
 
@@ -220,14 +222,30 @@ def _dead_letter_share(queue: Mapping[str, Any]) -> float:
     return max(shares, default=0.0)
 
 
-def _overridden(queue: Mapping[str, Any], policy: Mapping[str, Any]) -> Iterator[str]:
+def _dead_lettering_overflow(broker: Broker, vhost: str) -> set[str]:
+    """The queues that do so although the management API shows `reject-publish`."""
+    try:
+        queues = broker.list_if_offered(f"dropping-queues/{quoted(vhost)}") or ()
+    except Unreachable:
+        return set()  # the other warnings hold without it
+
+    return {queue["name"] for queue in queues if queue["dead_letters_overflow"]}
+
+
+def _overridden(
+    queue: Mapping[str, Any], policy: Mapping[str, Any], dead_lettering_overflow: Callable[[str], set[str]]
+) -> Iterator[str]:
     arguments, effective = queue.get("arguments") or {}, queue.get("effective_policy_definition") or {}
     for key in ("overflow", "delivery-limit", "max-length", "max-length-bytes"):
         asked, applied = arguments.get(f"x-{key}", policy.get(key)), effective.get(key)
         if asked is None or applied is None or asked == applied:
             continue
         if key == "overflow":
-            policy_wins = queue["type"] == "quorum" or "x-overflow" not in arguments
+            is_outranked = queue["type"] == "quorum" or "x-overflow" not in arguments
+            is_possible = asked == "drop-head" or queue["type"] == "classic"
+            policy_wins = is_outranked and not (
+                is_possible and queue["name"] in dead_lettering_overflow(queue["vhost"])
+            )
         else:  # the lower limit applies, and a negative one means none
             policy_wins = queue["type"] == "stream" or (
                 isinstance(asked, int) and isinstance(applied, int) and applied >= 0 and not 0 <= asked <= applied

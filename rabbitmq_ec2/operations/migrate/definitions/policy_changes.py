@@ -134,7 +134,7 @@ def dead_letters_overflow(arguments: Mapping[str, Any], policy: Mapping[str, Any
         of_policy.pop("x-dead-letter-strategy", None)  # the cluster's strategy is no request
     settings = {**of_policy, **arguments}
 
-    has_own_limit = any(f"x-{key}" in settings for key in LENGTHS)
+    has_own_limit = any(f"x-{key}" in (settings if has_own_exchange(of_policy) else arguments) for key in LENGTHS)
     is_at_least_once = settings.get("x-dead-letter-strategy") == "at-least-once"
     asks_for_nacks = is_at_least_once or any(
         str(one.get("x-overflow")).startswith("reject-publish") for one in (arguments, of_policy)
