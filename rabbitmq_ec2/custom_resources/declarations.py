@@ -39,7 +39,7 @@ def _roll_back(event: Event) -> None:
         secrets = UserSecrets(event, table)
         versions = secrets.store(declared.users)
     finally:
-        _publish(table, event, declared, versions)
+        _publish(table, event, declared, versions, is_rollback=True)
     secrets.delete(_old_users(event) - declared.users.keys())
     _wait(table, deadline)
 
@@ -61,12 +61,18 @@ def _delete(event: Event) -> None:
 
 
 def _publish(
-    table: Table, event: Event, declared: Declarations, versions: Mapping[str, str], owner: str | None = None
+    table: Table,
+    event: Event,
+    declared: Declarations,
+    versions: Mapping[str, str],
+    owner: str | None = None,
+    *,
+    is_rollback: bool = False,
 ) -> None:
     revision = {"revision": event["RequestId"]}
     owner = _owner(event) if owner is None else owner
     table.put(DOCUMENT, {**revision, "document": declared.packed(), "secret_versions": versions, "owner": owner})
-    table.put(REQUEST, revision)
+    table.put(REQUEST, {**revision, "is_rollback": is_rollback})
 
 
 def _wait(table: Table, deadline: float) -> None:

@@ -6,7 +6,7 @@ import uuid
 import pytest
 
 from rabbitmq_ec2.cluster.configuration import Queues
-from rabbitmq_ec2.cluster.declarations import Declarations, DeclarationStore, User
+from rabbitmq_ec2.cluster.declarations import REQUEST, Declarations, DeclarationStore, User
 from rabbitmq_ec2.cluster.node_table import Table
 from rabbitmq_ec2.custom_resources import declarations as handler
 
@@ -73,6 +73,12 @@ def test_only_a_rollback_brings_a_removed_password_back(stack, action, is_same):
     stack.send(handler._deploy)
     stack.send(action, "orders")
     assert (stack.secret() == before) is is_same
+
+
+@pytest.mark.parametrize("action", [handler._deploy, handler._roll_back])
+def test_the_agent_can_tell_a_rollback(stack, aws, action):
+    stack.send(action, "orders")
+    assert Table(aws.dynamodb, "nodes").get(REQUEST)["is_rollback"] is (action is handler._roll_back)
 
 
 def test_deletion_removes_users_unless_another_resource_has_taken_over(stack):
