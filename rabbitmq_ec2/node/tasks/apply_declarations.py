@@ -121,13 +121,19 @@ class ApplyDeclarations:
                 run.ledger.applied = self._digests
 
     def _blocking(self, run: Run) -> list[Problem]:
-        """A problem in a virtual host that this deployment does not change is only a warning."""
+        """A problem in a virtual host that this deployment does not change is only a warning.
+
+        So is a limit that a rollback cannot lower again, because a queue has outgrown it.
+        """
+        is_rollback = (self._request or {}).get("is_rollback")
+        problems = [one for one in run.problems if not (is_rollback and one.is_cap)]
+
         changed = {name for name, digest in self._digests.items() if run.ledger.applied.get(name) != digest}
         is_first = _DEFAULTS not in run.ledger.applied
         has_new_caps = _DEFAULTS in changed and not is_first
         return [
             one
-            for one in run.problems
+            for one in problems
             if one.vhost in (None, *changed) or (one.is_cap and has_new_caps) or (is_first and not one.is_final)
         ]
 

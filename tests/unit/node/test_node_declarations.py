@@ -165,6 +165,18 @@ def test_a_rollback_removes_only_what_the_failed_deployment_created(cluster):
     assert (cluster.deploy("orders"), cluster.changes) == ([], ["DELETE policies/shop/new"])
 
 
+def test_a_rollback_succeeds_and_keeps_a_raised_limit_that_a_queue_has_outgrown(cluster, world):
+    assert cluster.deploy("orders", "new", shop=replace(SHOP, caps=replace(QUEUES, max_length=10**8))) == []
+    cluster.request("PUT", "queues/shop/long", {"type": "classic", "messages": 10**8})
+
+    world.declare(declared("orders"))
+    cluster.host.table.put(REQUEST, cluster.host.table.get(REQUEST) | {"is_rollback": True})
+
+    assert cluster.passes() == []
+    assert "users/new" not in cluster.objects
+    assert cluster.objects["operator-policies/shop/classic-queues"]["definition"]["max-length"] == 10**8
+
+
 def test_a_conflict_in_an_unchanged_virtual_host_does_not_block_a_revocation(cluster):
     del cluster.objects["bindings/shop/e/dead-letter/q/dead-letter"]
     cluster.failing["exchanges/shop/dead-letter"] = 400
