@@ -32,7 +32,8 @@ class DeadLetters:
     def ensure(self, run: Run, vhost: str, found: Policies, *, keep: bool) -> None:
         """Declare what is missing. Raises Unreachable, and keeps a team's object, if that has one of the names."""
         broker = run.broker
-        unseen = {(vhost, DEAD_LETTER, DEAD_LETTER), (vhost, FILTER, DISCARD)} - run.listed_routes
+        routes = {(vhost, name, name) for name in HOLDING_QUEUES} | {(vhost, FILTER, DISCARD)}
+        unseen = routes - run.listed_routes
         if vhost not in self._proven or not all(broker.is_bound(*route) for route in unseen):
             self._proven.discard(vhost)
             for name, arguments in {**HOLDING_QUEUES, DISCARD: {}}.items():

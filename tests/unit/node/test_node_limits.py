@@ -114,6 +114,15 @@ def test_what_somebody_took_away_or_changed_comes_back_and_nothing_else_is_touch
     assert api.names("policies", "orders") == {"own", *ORDINARY}
 
 
+def test_a_deleted_queue_for_unroutable_messages_comes_back(api: Api) -> None:
+    task = api.agent()
+    task()
+    api.made.discard("ordersunroutable")
+
+    task()
+    assert "ordersunroutable" in api.made
+
+
 def test_an_exchange_of_a_team_is_left_alone_and_nothing_is_dead_lettered_to_it(api: Api) -> None:
     api.world.loopback.on("PUT /api/exchanges/orders/dead-letter", {"reason": "inequivalent arg 'type'"}, status=400)
     api.made.add("ordersdead-letter")  # bound to a queue of the same name, as theirs usually is
