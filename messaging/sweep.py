@@ -39,6 +39,10 @@ SETTLE_SECONDS = queue_pages.SETTLE_SECONDS
 CONFIRM_SECONDS = queue_probe.ANSWER_SECONDS
 
 CHANGED = "the selected messages are not those of the dry run"
+NEEDS_ROUTING = (
+    "it is a delayed message without a route, which only `rabbitmq-ec2 dead-letters replay VHOST --unroutable` can "
+    "send, with the plugin's backup part"
+)
 
 
 class SelectionError(MessagingError):
@@ -193,6 +197,8 @@ class Sweep:
 
     def _replay(self, message: Delivered, letter: DeadLetter, pages: QueuePages) -> str:
         """Returns why the letter stays, if it does."""
+        if letter.reason == "no_route":
+            return NEEDS_ROUTING
         if may_be_retried(letter) and not self._force:
             return Obstacle.RETRIED.value.format(letter.queue)
 

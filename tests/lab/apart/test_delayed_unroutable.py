@@ -6,7 +6,7 @@ from itertools import count
 import pika
 import pytest
 
-from messaging.sweep import Act
+from messaging.sweep import NEEDS_ROUTING, Act, Sweep
 from rabbitmq_ec2.cluster.limits import UNROUTABLE
 from rabbitmq_ec2.operations.dead_letters.sweeps import Request, sweep
 from tests.lab.apart.brokers import broker_image, build_plugin, plain_brokers
@@ -111,6 +111,22 @@ def test_a_replay_waits_for_a_binding_and_then_reaches_every_bound_queue(team, c
         assert ids(received) == names
         assert {(method.exchange, method.routing_key) for method, _ in received} == {("later", "k")}
         assert [properties.headers for _, properties in received] == [{"x-delay": -50, "mine": "yes"}] * 150
+
+
+def test_the_library_leaves_them_and_replays_the_letters_behind_them(team, channel):
+    publish(channel, ["delayed"])
+    await_ready(channel, UNROUTABLE, 1)
+    channel.queue_declare("work", durable=True, arguments={"x-dead-letter-exchange": UNROUTABLE})
+    publish(channel, ["rejected"], exchange="", key="work")
+    channel.basic_reject(channel.basic_get("work")[0].delivery_tag, requeue=False)
+    await_ready(channel, UNROUTABLE, 2)
+
+    parameters = Tool("library", team.broker, team.name).parameters()
+    outcome = Sweep(parameters, UNROUTABLE, Act.REPLAY, dry_run=False, force=True).run()
+
+    assert outcome.left == {NEEDS_ROUTING: 1}
+    assert ids(drained(channel, "work")) == ["rejected"]
+    assert ids(drained(channel, UNROUTABLE)) == ["delayed"]
 
 
 def test_a_replay_gives_no_queue_a_message_that_another_cannot_take(team, channel):
