@@ -139,6 +139,12 @@ def identities(lab):
     return found
 
 
+def with_https(identity):
+    """No release's environment file has `access.management.plain`, so the management URL changes its scheme."""
+    kind, name, value = identity
+    return (kind, name, value.replace("http://", "https://")) if name == "management-url" else identity
+
+
 def logs_in(lab, credentials):
     login = pika.PlainCredentials(credentials.username, credentials.password)
     try:
@@ -210,7 +216,7 @@ def test_a_release_rolls_to_the_working_tree_under_traffic_also_after_a_rollback
         checkouts.run(checkouts.new, sys.executable, "-m", "rabbitmq_ec2", "backup", "create", "--env", NAME)
         assert_stored(lab)
         assert_delayed(lab, stored_at)
-        assert before - identities(lab) == set()
+        assert {with_https(one) for one in before} - identities(lab) == set()
         assert_probe_was_quiet(lab)
         print(f"{len(publisher.account.confirmed)} confirmed, longest gap {publisher.account.longest_gap:.1f} s")
 
