@@ -33,6 +33,7 @@ class Api:
         on = world.loopback.on
         world.declare()
         on("GET /api/users", [])
+        on("GET /api/permissions", [])
         on("GET /api/whoami", {"name": "administrator"})
         on("GET /api/vhosts", [{"name": "/"}, {"name": "orders"}])
         on("GET /api/users/administrator/permissions", lambda: [{"vhost": vhost} for vhost in self.permitted])
