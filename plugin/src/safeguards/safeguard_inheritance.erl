@@ -51,8 +51,14 @@ is_of_cluster(#resource{name = Name}) -> lists:member(Name, ?CLUSTERS_QUEUES).
 %%
 %% A leader that does not inherit forwards that queue's letters at most once, and the switch deletes those that have
 %% not been sent yet. So the queue begins only when all nodes inherit. In a rollback it stops when it has sent them all.
-may_hold(all, _) -> true;
+%%
+%% A queue of an earlier release never begins. It may rely on losing letters that have no route or run in a cycle, and 32
+%% of those would stop all its dead-lettering.
 may_hold(Nodes, Q) ->
+    IsNew = quorum_compat_maxlen:is_marked(Q),
+    (Nodes =:= all andalso IsNew) orelse keeps_holding(Nodes, Q).
+
+keeps_holding(Nodes, Q) ->
     Leader = quorum_compat_queue:leader(Q),
     case quorum_compat_queue:ask(Leader, overview, [], ?TIMEOUT) of
         {ok, _, #{config := #{dead_letter_handler := Handler}}} when Handler =/= at_least_once -> false;

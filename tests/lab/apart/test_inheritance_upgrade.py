@@ -138,13 +138,15 @@ def test_a_roll_and_its_rollback_keep_every_letter_that_the_old_release_keeps(tm
         with brokers.channel() as channel:
             queue(channel, "due")
             queue(channel, "ui.jobs")
-            queue(channel, "ui.wait", message_ttl=200, **to("due"))
+            queue(channel, "ui.old", **to("nowhere"))
             queue(channel, "stuck", **to("found"))
         cluster.reject("stuck")
         cluster.expect("ui.jobs", "undefined")
 
         # One new node. Only a queue without an exchange of its own follows its leader.
         cluster.replace(1, "new")
+        with brokers.channel() as channel:
+            queue(channel, "ui.wait", message_ttl=200, **to("due"))
         for leader, handler in ((1, "at_least_once"), (2, "undefined"), (1, "at_least_once")):
             cluster.lead(leader)
             with cluster.expiring():
@@ -165,12 +167,14 @@ def test_a_roll_and_its_rollback_keep_every_letter_that_the_old_release_keeps(tm
             cluster.replace(3, "new")
             time.sleep(TICKS)
         cluster.expect("ui.wait", "at_least_once")
+        cluster.expect("ui.old", "at_most_once")
 
         # A node that is merely down changes nothing.
         require_kept(api, "/", [Change("policies", "covering", covering)])
         brokers.api("PUT", "policies/%2F/covering", covering)
         cluster.replace(3, "new")
         time.sleep(TICKS)
+        cluster.expect("ui.old", "at_most_once")
         assert {one.name: one.messages for one in held_dead_letters(api, "/")} == {"stuck": 10}
 
         # The rollback. The queue that holds letters waits for their delivery.

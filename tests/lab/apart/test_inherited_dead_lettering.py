@@ -159,6 +159,21 @@ def test_a_policy_with_its_own_exchange_inherits_nothing(team):
     assert team.handler("jobs") == "at_most_once"
 
 
+@pytest.mark.parametrize(
+    ("before", "handler"), [({"dead-letter-strategy": "at-most-once"}, "at_most_once"), (UNRELATED, "at_least_once")]
+)
+def test_a_queue_of_an_earlier_release_keeps_the_strategy_for_its_own_exchange(team, before, handler):
+    team.put("ui", policy(before))
+    queue(team.channel, "jobs", dead_letter_exchange="missing")
+    team.broker.evaluate(
+        f'rabbit_amqqueue:update(rabbit_misc:r(<<"{team.vhost}">>, queue, <<"jobs">>),'
+        " fun(Q) -> amqqueue:set_options(Q, maps:with([user], amqqueue:get_options(Q))) end)."
+    )
+
+    team.put("ui", policy({"max-length": 99}))
+    assert team.handler("jobs") == handler
+
+
 def test_nothing_is_inherited_where_dead_lettering_is_off(team):
     team.put(QUORUM_QUEUES, limits.policies(keep=False)[QUORUM_QUEUES])
     team.put("ui", policy(UNRELATED))
@@ -186,10 +201,11 @@ def test_the_clusters_own_queues_and_classic_queues_inherit_nothing(team):
 def test_a_queue_of_a_new_virtual_host_holds_nothing_back_and_inherits_once_the_agent_has_been_there(new_team):
     new_team.put("ui", policy(UNRELATED))
     queue(new_team.channel, "jobs")
+    queue(new_team.channel, "jobs.own", dead_letter_exchange="missing")
     assert new_team.handler("jobs") == "undefined"
 
     new_team.reconcile()
-    eventually(lambda: new_team.handler("jobs") == "at_least_once")
+    eventually(lambda: new_team.handler("jobs") == new_team.handler("jobs.own") == "at_least_once")
     new_team.reject("jobs")
     assert new_team.received(DEAD_LETTER) == TEN
 
