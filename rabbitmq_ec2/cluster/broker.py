@@ -262,9 +262,12 @@ class Broker:
         return bool(answer.body)
 
     def close_connection(self, name: str) -> None:
-        """Close a client's connection unless it has ended. The statistics would not know one that is seconds old."""
+        """Close a client's connection unless it has ended. The statistics would not know one that is seconds old.
+
+        If the client has stopped reading, RabbitMQ answers only after its send timeout of 30 s.
+        """
         path = f"connections/{quoted(name)}?{_NO_STATISTICS}"
-        answer = self._request("DELETE", f"/api/{path}", timeout=10)
+        answer = self._request("DELETE", f"/api/{path}", timeout=60)
         if answer.status not in (204, 404):
             raise _failure("DELETE", path, answer)
 

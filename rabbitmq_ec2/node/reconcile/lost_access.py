@@ -7,6 +7,7 @@ ledger records each loss before the change. Any agent can thus finish the job, a
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from rabbitmq_ec2.cluster.applied_objects import Loss
@@ -14,6 +15,9 @@ from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.journal import log
 from rabbitmq_ec2.node.reconcile.patterns import covers
 from rabbitmq_ec2.node.reconcile.run import Run
+
+AT_ONCE = 32
+"""Connections that are closed at the same time, because each one whose client has stopped reading takes seconds."""
 
 Rights = Mapping[str, str]
 """Regular expressions, by the name of the right."""
@@ -66,8 +70,10 @@ def _close(run: Run, loss: Loss) -> None:
     running = {node for node, runs in broker.running_nodes().items() if runs}.intersection(loss.nodes)
     connections = broker.get(f"connections/username/{quoted(loss.login)}", list) if running else []
     names = [one["name"] for one in connections if one["vhost"] == loss.vhost and one["node"] in running]
-    for name in names:
-        broker.close_connection(name)
+    with ThreadPoolExecutor(AT_ONCE) as pool:
+        closings = [pool.submit(broker.close_connection, name) for name in names]
+    for closing in closings:
+        closing.result()
     if names:
         log.info("user %s: closed %d connections to %s, which have lost access", loss.login, len(names), loss.vhost)
 

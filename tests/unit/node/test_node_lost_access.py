@@ -1,8 +1,10 @@
 """Which connections the agent closes when permissions change. tests/lab/apart/test_lost_access.py has the protocols."""
 
+import bisect
 import itertools
 import random
 import re
+import threading
 from dataclasses import replace
 
 import pytest
@@ -40,7 +42,7 @@ class Connected(Cluster):
     def request(self, method, path, body=None, **_):
         if method == "DELETE" and (found := re.match(r"/api/connections/(.*)\?disable_stats=true", path)):
             self.on_request("close")
-            self.closed.append(found[1])  # the client reconnects at once
+            bisect.insort(self.closed, found[1])  # the client reconnects at once
             return Answer(204, "")
         return super().request(method, path, body)
 
@@ -126,6 +128,12 @@ def test_the_deployment_does_not_succeed_until_they_are_closed(cluster):
     assert cluster.allow(None) is None
     cluster.failing.clear()
     assert (cluster.passes(), cluster.closed) == ([], ["audit-billing-0", "audit-billing-1"])
+
+
+def test_a_connection_that_is_slow_to_close_holds_up_no_other(cluster):
+    both = threading.Barrier(2, timeout=5)
+    cluster.on_request = lambda step: step == "close" and both.wait()
+    assert (cluster.allow(None), cluster.closed) == ([], ["audit-billing-0", "audit-billing-1"])
 
 
 def test_a_node_that_was_away_closes_its_own_when_it_returns(cluster):
