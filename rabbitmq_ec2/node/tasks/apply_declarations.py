@@ -6,6 +6,7 @@ import hashlib
 from typing import Callable
 
 from rabbitmq_ec2.cluster.applied_objects import LEDGER, Key, Ledger
+from rabbitmq_ec2.cluster.backup.recreated import read_recreated, write_recreated
 from rabbitmq_ec2.cluster.declarations import REQUEST, Revision
 from rabbitmq_ec2.cluster.errors import Conflict, NotYet
 from rabbitmq_ec2.cluster.health import has_majority
@@ -101,8 +102,14 @@ class ApplyDeclarations:
             run.problems.clear()
             self._topology.read(run)
 
+    def _record_recreation(self, run: Run) -> None:
+        for key in self._topology.deleted_virtual_hosts(run):
+            with run.attempt(vhost=key.vhost):
+                write_recreated(run.broker, read_recreated(run.broker) | {key.vhost: self._host.clock.stamp()})
+
     def _apply(self, run: Run, revision: Revision, *, has_succeeded: bool) -> None:
         self._read(run)
+        self._record_recreation(run)
         self._topology.apply(run, "vhosts", "vhost-limits")
         with run.attempt(step="limits"):
             self._limits.hold(run)

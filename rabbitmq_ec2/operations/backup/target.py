@@ -22,6 +22,7 @@ from rabbitmq_ec2.cluster.backup.definitions import (
     same,
 )
 from rabbitmq_ec2.cluster.backup.findings import Finding, printable
+from rabbitmq_ec2.cluster.backup.recreated import read_recreated, write_recreated
 from rabbitmq_ec2.cluster.backup.state import RESTORED
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.clock import parse_stamp
@@ -41,8 +42,8 @@ UNFINISHED = "global-parameters/internal_unfinished_restores"
 """The management API path that stores a list of Recovery under `recoveries`. It is not exported."""
 
 UNGRANTED = "global-parameters/internal_ungranted_permissions"
-"""Stores, under `permissions`, the virtual host and user of those that a restore still owes a virtual host that it has
-created. A repeat would take them for revoked. It is not exported."""
+"""Stores, under `permissions`, the virtual host and user of those that a restore still owes a virtual host that was
+deleted. A repeat would take them for revoked. It is not exported."""
 
 NEW_CLUSTER = timedelta(days=7)
 """For this long, or until it has been restored, a cluster prefers its predecessor's backups and accepts messages."""
@@ -99,6 +100,7 @@ class Target:
         self._unfinished = [record(Recovery, one) for one in begun if not self._has_ended(one["vhost"])]
         owed = broker.get(UNGRANTED, dict)["value"]["permissions"] if broker.has(UNGRANTED) else []
         self._ungranted: set[tuple[str, str]] = {(vhost, user) for vhost, user in owed}
+        self._recreated = read_recreated(broker)
         self.cluster_id = cluster_id(broker)
         self.unreadable: list[Finding] = []
         """Live objects that the broker cannot list."""
@@ -178,8 +180,13 @@ class Target:
 
     def record_ungranted(self, created: Definitions) -> None:
         """Call it before these definitions are created, and `record_granted` afterwards."""
-        new = {vhost["name"] for vhost in created["vhosts"]}
+        recreated = self._recreated.keys() & {one["vhost"] for one in created["permissions"]}
+        new = recreated | {vhost["name"] for vhost in created["vhosts"]}
         self._set_ungranted(self._ungranted | _grants(one for one in created["permissions"] if one["vhost"] in new))
+
+        if recreated:
+            others = {vhost: time for vhost, time in read_recreated(self.broker).items() if vhost not in recreated}
+            write_recreated(self.broker, others)
 
     def record_granted(self, created: Definitions, failed: Collection[Entry]) -> None:
         """From now on these permissions, and the live ones, count as revoked when they are missing."""
@@ -248,7 +255,9 @@ class Target:
 
         if section == "permissions":
             is_clusters_own = item["user"].removesuffix("-2") in USERS
-            if is_clusters_own or (item["vhost"], item["user"]) in self._ungranted:
+            recreated = self._recreated.get(item["vhost"])
+            went_with_vhost = recreated is not None and backup.time < parse_stamp(recreated)
+            if is_clusters_own or went_with_vhost or (item["vhost"], item["user"]) in self._ungranted:
                 return False
 
         # What is missing with its whole virtual host was deleted with it.

@@ -9,6 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from rabbitmq_ec2.cluster import loopback
+from rabbitmq_ec2.cluster.backup.recreated import read_recreated
 from rabbitmq_ec2.cluster.declarations import DOCUMENT, REQUEST, Declarations, User, VirtualHost
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.loopback import Answer
@@ -49,6 +50,8 @@ class Cluster:
         self.on_request(path)
         if path in self.failing:
             return Answer(self.failing[path], {"reason": "no"})
+        if method == "GET" and kind == "global-parameters":
+            return Answer(200, self.objects[path]) if path in self.objects else Answer(404, {})
         if method == "GET":
             return Answer(200, self.listing(path))
         self.changes.append(f"{method} {path}")
@@ -232,6 +235,19 @@ def test_a_policy_is_not_narrowed_before_its_other_parts_exist(cluster):
         "PUT policies/shop/p%3Astreams",
         "PUT policies/shop/p",
     ]
+
+
+def test_only_a_virtual_host_that_was_deleted_is_recorded_for_a_restore(cluster):
+    broker = cluster.host.broker("administrator")
+    assert read_recreated(broker) == {}
+
+    del cluster.objects["vhosts/shop"]
+    cluster.passes()
+    recorded = read_recreated(broker)
+    assert list(recorded) == ["shop"]
+
+    cluster.passes()
+    assert read_recreated(broker) == recorded
 
 
 def test_a_deleted_virtual_host_returns_only_after_rabbitmq_had_time_to_remove_it(cluster):

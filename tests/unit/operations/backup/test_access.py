@@ -2,6 +2,7 @@
 
 import pytest
 
+from rabbitmq_ec2.cluster.backup.recreated import write_recreated
 from tests.unit.operations.backup import test_plan
 from tests.unit.operations.backup.printed import run_restore
 from tests.unit.operations.backup.test_plan import back_up
@@ -68,6 +69,34 @@ def test_the_permissions_of_a_deleted_virtual_host_return_with_it_even_in_a_repe
     assert cluster.definitions["permissions"] == [permission("orders")]
 
     cluster.definitions["permissions"] = []
+    assert restore(at, "--definitions-only", "--yes").code == 0
+    assert cluster.definitions["permissions"] == []
+
+
+@pytest.mark.parametrize("first", [(), ("--vhost=shop", "--queue=orders")], ids=["whole", "one queue first"])
+def test_permissions_return_once_to_a_virtual_host_that_the_agent_has_created_again(cluster, broker, restore, first):
+    cluster.definitions["users"] = [user("orders")]
+    at = delete_after_backup(cluster, permissions=[permission("orders")])
+    cluster.clock.sleep(30)
+    write_recreated(broker, {"shop": cluster.clock.stamp()})
+
+    broker.refused = {"permissions"}
+    assert restore(at, *first, "--messages", "--yes").code == (0 if first else 4)
+    broker.refused = set()
+    assert restore(at, "--vhost=shop", "--messages", "--yes").code == 0
+    assert cluster.definitions["permissions"] == [permission("orders")]
+
+    cluster.definitions["permissions"] = []
+    assert restore(at, "--definitions-only", "--yes").code == 0
+    assert cluster.definitions["permissions"] == []
+
+
+def test_a_permission_that_was_given_after_the_virtual_host_returned_stays_revoked(cluster, broker, restore):
+    write_recreated(broker, {"shop": cluster.clock.stamp()})
+    cluster.clock.sleep(30)
+    cluster.definitions["users"] = [user("contractor")]
+    at = delete_after_backup(cluster, permissions=[permission("contractor")])
+
     assert restore(at, "--definitions-only", "--yes").code == 0
     assert cluster.definitions["permissions"] == []
 
