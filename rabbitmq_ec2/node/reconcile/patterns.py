@@ -9,25 +9,22 @@ import re
 from collections.abc import Iterator
 
 Branch = tuple[str, ...]
-"""One alternative of a pattern, as its anchors and its characters or classes with their quantifiers."""
+"""One alternative of a pattern, as its anchors and its characters, classes or repeated groups."""
 
 MAX_BRANCHES = 1000
 """Each group multiplies them, and the comparison is quadratic."""
 
-_PIECE = re.compile(
-    r"""
-    \(\?: | [()|^$]
-    | (?: \\[dDsSwW\W_] | \[ \^? (?: [^]\[\\^] | \\[dDsSwW\W_] )+ \] | [^\\\[{*+?] ) (?: [*+?] | \{\d+,?\d*\} )?
-    """,
-    re.VERBOSE,
-)
+_CHARACTER = r"(?: \\[dDsSwW\W_] | \[ \^? (?: [^]\[\\^] | \\[dDsSwW\W_] )+ \] | [^\\\[{*+?()|^$] )"
+_QUANTIFIER = r"(?: [*+?] | \{\d+,?\d*\} )"
+_REPEATED_GROUP = rf"\( (?:\?:)? (?: {_CHARACTER} {_QUANTIFIER}? | [|^$] )* \) {_QUANTIFIER}"
+_PIECE = re.compile(rf"{_REPEATED_GROUP} | \(\?: | [()|^$] | {_CHARACTER} {_QUANTIFIER}?", re.VERBOSE)
 
 
 def covers(new: str, old: str) -> bool:
     """Whether `new` is certain to match every name that `old` matches.
 
     That is so if each alternative of `old` contains one of `new`, because RabbitMQ searches for a pattern anywhere in
-    a name. Flags, lookarounds, repeated groups and the like are not understood, so the answer to them is usually False.
+    a name. Flags, lookarounds and groups within repeated ones are not understood, so the answer is usually False.
     """
     if old in (new, "", "^$"):
         return True

@@ -162,6 +162,8 @@ def test_a_returning_node_closes_the_connections_of_removed_users_even_if_none_i
         ("^due$", "^(due|late)$"),
         ("^due$", "^due$|^late$"),
         ("^due$", "^due"),
+        (r"^orders(\..*)?$", r"^(orders|billing)(\..*)?$"),
+        (r"^a(?:-[a-z)]+|x)*$", r"^a(?:-[a-z)]+|x)*$|^b$"),
         (r"^orders\.eu\..*", r"^orders\..*"),
         (r"^(a|b)-[0-9]+$", r"^(?:c|b|a)-[0-9]+(-retry|)$"),
     ],
