@@ -8,7 +8,8 @@
 
 -guards([{rabbit_federation_exchange_link, [handle_cast/2, terminate/2],
           "A drain deletes a federated exchange's upstream queue, unless its resource-cleanup-mode is never."}]).
--internals([{state, upstream}, {state, connection}, {state, downstream_exchange}, {upstream, resource_cleanup_mode},
+-internals([{state, upstream}, {state, connection}, {state, downstream_exchange}, {state, queue}, {state, upstream_params},
+            {upstream_params, x_or_q}, {upstream_queue_name, 3}, {upstream, resource_cleanup_mode},
             {upstream, uris}, {upstream, exchange_name}, {upstream, expires}, {upstream, message_ttl}, {upstream, queue_type}]).
 
 %% Milliseconds to wait for this node to learn of a deletion that another node has made.
@@ -41,9 +42,17 @@ is_abandoned(State) ->
     try
         ok = delayed_exchange_broker:fence(?FENCE),
         Own = rabbit_federation_util:deobfuscate_upstream(field(upstream, State)),
-        not lists:any(fun(Upstream) -> has_same_queue(Own, Upstream) end, upstreams(field(downstream_exchange, State)))
+        Upstreams = upstreams(field(downstream_exchange, State)),
+        is_renamed(State) orelse not lists:any(fun(Upstream) -> has_same_queue(Own, Upstream) end, Upstreams)
     catch _:_ -> false % The reason can contain a password.
     end.
+
+%% The queue is named after this cluster, whose name an import of another cluster's definitions can change.
+is_renamed(State) ->
+    QueueName = safeguard_code:internal(rabbit_federation_exchange_link, {upstream_queue_name, 3}),
+    X = field(x_or_q, field(upstream_params, State)),
+    Next = QueueName(rabbit_federation_util:name(X), rabbit_federation_util:vhost(X), field(downstream_exchange, State)),
+    Next =/= field(queue, State).
 
 upstreams(XName) ->
     case rabbit_exchange:lookup(XName) of

@@ -131,10 +131,15 @@ def release(link):
     link.downstream.api("DELETE", f"policies/{link.vhost}/full")
 
 
+def drain_and_revive(link):
+    """A listener that resumes at once can find its port still in use, and then stays down."""
+    link.downstream.evaluate("rabbit_maintenance:drain(), timer:sleep(2000), rabbit_maintenance:revive().")
+
+
 def test_a_drain_loses_nothing_and_changes_no_parameter(link):
     hold_back(link)
     with link.traffic():
-        link.downstream.evaluate("rabbit_maintenance:drain(), rabbit_maintenance:revive().")
+        drain_and_revive(link)
         until(link.node)
     release(link)
 
@@ -188,6 +193,15 @@ def test_a_queue_with_other_arguments_replaces_the_old_one(link):
 
     link.publish(5)
     link.assert_nothing_is_lost()
+
+
+def test_a_new_cluster_name_leaves_no_queue_under_the_old_one(link):
+    link.downstream.api("PUT", "cluster-name", {"name": link.vhost})
+
+    def names():
+        return [queue["name"] for queue in link.upstream.api("GET", f"queues/{link.vhost}?disable_stats=true")]
+
+    until(lambda: names() == [f"federation: events -> {link.vhost}"], names)
 
 
 @pytest.mark.parametrize(
