@@ -115,7 +115,8 @@ def management_names(environment: Environment) -> list[str]:
 
     domain = region_info.RegionInfo.get(environment.region).domain_suffix
     in_private_zone = environment.endpoint_name("management")
-    return [*([in_private_zone] if in_private_zone else []), f"*.{environment.region}.elb.{domain}"]
+    # The first is also the common name, for which a name in a private zone can be too long.
+    return [f"*.{environment.region}.elb.{domain}", *([in_private_zone] if in_private_zone else [])]
 
 
 def _client_names(environment: Environment) -> Sequence[str]:
