@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from rabbitmq_ec2.cluster.errors import Rejected, ServerError
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
-from rabbitmq_ec2.operations.migrate.clusters import queue_marks
+from rabbitmq_ec2.operations.migrate.clusters import queue_marks, source_token
 from rabbitmq_ec2.operations.migrate.clusters.claim import Claim
 from rabbitmq_ec2.operations.migrate.clusters.delivery_limits import POLICY, DeliveryLimits, fixed_limit
 from rabbitmq_ec2.operations.migrate.clusters.plugins import temporary
@@ -138,13 +138,12 @@ def close_aborted(migration: Migration, sides: Sides) -> None:
 
 
 def _close(migration: Migration, sides: Sides, *, is_verified: bool) -> None:
-    claim = Claim(migration, sides)
     Ledger(sides).close(_scope(migration, sides), is_verified=is_verified)
 
     queue_marks.remove_all(sides.source)
-    if not claim.rival_claims(sides.target):
-        queue_marks.remove_all(sides.target, migration.vhosts())
-    claim.release()
+    if token := source_token.read(sides.source):
+        queue_marks.remove_all(sides.target, token)
+    Claim(migration, sides).release()
 
 
 def _scope(migration: Migration, sides: Sides) -> str:

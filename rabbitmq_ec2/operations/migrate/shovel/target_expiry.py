@@ -12,7 +12,7 @@ from functools import cached_property
 from hashlib import sha256
 
 from rabbitmq_ec2.cluster import listings
-from rabbitmq_ec2.operations.migrate.clusters import queue_marks
+from rabbitmq_ec2.operations.migrate.clusters import queue_marks, source_token
 from rabbitmq_ec2.operations.migrate.clusters.publish_counts import published
 from rabbitmq_ec2.operations.migrate.clusters.sides import PREFIX, Sides
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger, entries_of
@@ -77,7 +77,7 @@ class TargetExpiry:
         # An unavailable queue reports neither its length nor its policy.
         unknown = {place for place in before if place in target.queues and not target.queues[place].has_statistics}
         gone = self._gone(before, target)
-        marked = queue_marks.mark(self._sides.target, expiring)
+        marked = queue_marks.mark(self._sides.target, expiring, source_token.issue(self._sides.source))
         shovels = Shovels(self._sides).there()
         channels = self._shovel_channels(expiring)
         in_use = {*target.consumers, *self._early.fed_on(target), *(shovel.place for shovel in shovels)}
@@ -110,7 +110,8 @@ class TargetExpiry:
 
     def _gone(self, before: Mapping[Place, _Sighting], target: View) -> set[Place]:
         marked = {place for place, seen in before.items() if seen.is_marked}
-        return (before.keys() - target.queues.keys()) | (marked - queue_marks.marked(self._sides.target, marked))
+        still_marked = queue_marks.marked(self._sides.target, marked, source_token.read(self._sides.source))
+        return (before.keys() - target.queues.keys()) | (marked - still_marked)
 
     def _had_messages(self, seen: _Sighting, source: View, target: View) -> bool:
         place = (seen.vhost, seen.name)

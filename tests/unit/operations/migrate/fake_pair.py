@@ -32,7 +32,18 @@ class StoringApi(FakeApi):
             others = [item for item in self.lists[kind] if item["name"] != place[1]]
             self.lists[kind] = [*others, {"vhost": place[0], "name": place[1], **body}] if body else others
             self._keep(method, path.removeprefix("/api/"), body)
+        if method != "GET" and "/migration%20mark" in path:
+            self._keep_marks(method, path.removeprefix("/api/"))
         return answer
+
+    def _keep_marks(self, method: str, path: str) -> None:
+        if method == "POST":
+            _, vhost, _, exchange, _, name = path.split("/")
+            self.lists.setdefault(f"exchanges/{vhost}/{exchange}/bindings/source", []).append(
+                {"destination": unquote(name)}
+            )
+        elif method == "DELETE":
+            self.lists.pop(f"{path}/bindings/source", None)
 
     def holds(self, *queues: dict[str, Any]) -> None:
         self.lists["queues"] = list(queues)

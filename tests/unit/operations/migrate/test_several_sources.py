@@ -96,6 +96,17 @@ def test_a_loss_stays_with_its_source_until_it_is_accepted(sources, loses, other
     assert sources.parameters() == [LEDGER]
 
 
+@pytest.mark.parametrize("order", [("first", "second"), ("second", "first")])
+def test_verifying_one_source_does_not_make_the_others_queues_look_expired(sources, order):
+    sources.target.holds(queue("q", 5, arguments={"x-expires": 1000}))
+    for source in ("first", "second"):
+        sources.migrate(source, "shovel on --once")
+    for source in order:
+        sources.migrate(source, "verify")
+
+    assert not [item for item in sources.target.lists["exchanges"] if item["name"].startswith("migration mark")]
+
+
 def test_the_wait_for_delayed_messages_is_not_inherited(sources):
     sources.migrate("first", "shovel on --once")
     sources.target.lists[LEDGER]["value"]["shovels"] = LONG_AGO

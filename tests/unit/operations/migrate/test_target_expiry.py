@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 
 from rabbitmq_ec2.cli import app
 from rabbitmq_ec2.operations.migrate.cli import wave_commands
+from rabbitmq_ec2.operations.migrate.clusters import source_token
 from rabbitmq_ec2.operations.migrate.clusters.stored_state import Ledger
 from rabbitmq_ec2.operations.migrate.clusters.view import look
 from rabbitmq_ec2.operations.migrate.federate.link_expiry import LinkExpiry
@@ -155,11 +156,12 @@ def test_a_length_of_0_is_believed_only_once_the_statistics_have_caught_up(pair,
 def test_a_queue_that_was_declared_again_has_lost_its_mark(pair, side):
     api = getattr(pair, side)
     api.holds(expiring(5))
-    api.lists[MARKS] = [{"destination": "q"}]
+    marks = MARKS if side == "source" else MARKS.replace("mark", f"mark%20{source_token.issue(pair.sides.source)}")
+    api.lists[marks] = [{"destination": "q"}]
     pair.follow()
     assert lost(pair) == []
 
-    api.lists[MARKS] = []
+    api.lists[marks] = []
     assert lost(pair) == ["q"]
 
 
