@@ -68,6 +68,7 @@ class Expirations:
         listed = self._migration.queues()
         present = {place: source.queues[place] for place in listed if place in source.queues}
         expiring = {place for place, queue in present.items() if queue.expires and queue.is_movable}
+        expiring -= _unavailable(source) & places_of(_MARKED, self._ledger.read())  # these keep their entries
         vanished = self._vanished(source)
         self._ledger.note(*entries_of(_EXPIRED, vanished | _missing_messages(self._migration, source, target)))
 
@@ -116,8 +117,13 @@ class Expirations:
     def _vanished(self, source: View) -> set[Place]:
         entries = self._ledger.read()
         needed = places_of(_NEEDED, entries).intersection(self._migration.queues())
-        marked = needed & places_of(_MARKED, entries)
+        marked = (needed & places_of(_MARKED, entries)) - _unavailable(source)
         return (needed - source.queues.keys()) | (marked - queue_marks.marked(self._source, marked))
+
+
+def _unavailable(source: View) -> set[Place]:
+    """RabbitMQ 3.10 lists no bindings, and so no mark, for a queue whose node is down."""
+    return {place for place, queue in source.queues.items() if not queue.has_statistics}
 
 
 def _gone(migration: Migration, source: View, target: View) -> set[Place]:

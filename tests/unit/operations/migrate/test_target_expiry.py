@@ -165,6 +165,22 @@ def test_a_queue_that_was_declared_again_has_lost_its_mark(pair, side):
     assert lost(pair) == ["q"]
 
 
+@pytest.mark.parametrize("returns_with_its_mark", [True, False])
+def test_a_mark_may_be_missing_while_the_source_queues_node_is_down(pair, returns_with_its_mark):
+    pair.source.holds(expiring(5))
+    pair.follow()
+    marks = pair.source.lists.pop(MARKS)
+
+    pair.source.holds({key: value for key, value in expiring().items() if key != "messages"})
+    pair.follow()
+    assert lost(pair) == []
+
+    pair.source.holds(expiring(5))
+    if returns_with_its_mark:
+        pair.source.lists[MARKS] = marks
+    assert lost(pair) == ([] if returns_with_its_mark else ["q"])
+
+
 @pytest.mark.parametrize("count", [0, 5])
 @pytest.mark.parametrize("is_given_up", [False, True])
 def test_a_links_queue_is_lost_if_its_exchange_got_messages_and_the_link_is_still_wanted(pair, count, is_given_up):
