@@ -10,9 +10,10 @@ import os
 import shlex
 from collections.abc import Collection
 from enum import StrEnum
-from typing import Protocol
+from typing import Any, Protocol
 
 from botocore.config import Config
+from botocore.exceptions import ConnectTimeoutError, EndpointConnectionError
 
 from messaging.database import Database
 from messaging.endpoints import Urls, split_urls, virtual_hosts_of
@@ -127,7 +128,18 @@ def described(trait: Trait, values: Collection[str]) -> str:
 class _ProducersSecret(BrokerSecret):
     """A producer may have no route to Secrets Manager, and its first commit may have only Lambda's 3 seconds."""
 
-    _config = Config(connect_timeout=0.5, read_timeout=2, retries={"total_max_attempts": 1})
+    _config = Config(connect_timeout=0.5, read_timeout=2, retries={"mode": "standard", "total_max_attempts": 3})
+
+    def _new_client(self) -> Any:
+        client = super()._new_client()
+        client.meta.events.register("needs-retry", _give_up_without_route)
+        return client
+
+
+def _give_up_without_route(caught_exception: Exception | None, **_: object) -> None:
+    """Other failures, such as throttling, are retried, because the process stays unchecked without the secret."""
+    if isinstance(caught_exception, ConnectTimeoutError | EndpointConnectionError):
+        raise caught_exception
 
 
 def configured_virtual_hosts() -> frozenset[str]:

@@ -253,6 +253,26 @@ def test_a_producer_without_a_route_to_its_secret_commits_within_lambdas_default
 
 
 @only_dynamodb
+def test_a_producer_is_checked_although_a_read_of_its_secret_is_throttled(tables, monkeypatch):
+    answers = [
+        (400, {"__type": "ThrottlingException"}),
+        (200, {"SecretString": json.dumps({"uri": "amqp://user:password@127.0.0.1:1/shipping"})}),
+    ]
+
+    def send(*_):
+        status, body = answers.pop(0)
+        return Mock(status_code=status, headers={}, content=json.dumps(body).encode())
+
+    monkeypatch.setattr("botocore.httpsession.URLLib3Session.send", send)
+    monkeypatch.setenv("MESSAGING_AMQP_SECRET", "cluster/users/name/credentials")
+    tables.outbox().open("billing")
+
+    with pytest.raises(OwnershipError):
+        tables.write(tables.outbox())
+    assert waiting(tables) == 0
+
+
+@only_dynamodb
 def test_the_owner_is_read_once_for_each_process(tables):
     inbox = tables.inbox()
     inbox.process(a_message("first", virtual_host="billing"), handle)
