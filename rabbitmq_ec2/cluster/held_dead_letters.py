@@ -153,11 +153,12 @@ def _exchanges(
 
 
 def _may_dead_letter_overflow(arguments: Mapping[str, Any], policy: Mapping[str, Any]) -> bool:
-    """Whether the arguments make a queue drop its head, unless it is older than release 0.13, which no listing shows.
+    """Whether the plugin lets a queue drop its head, unless it is older than release 0.13, which no listing shows.
 
     Compare plugin/src/compatibility/quorum_compat_maxlen.erl.
     """
-    has_limit = "max-length" in arguments or "max-length-bytes" in arguments
+    limits = {**policy, **arguments} if "overflow" in policy else arguments
+    has_limit = "max-length" in limits or "max-length-bytes" in limits
     has_exchange = arguments.get("dead-letter-exchange") not in (None, FILTER, DISCARD)
 
     is_of_cluster = policy.get("dead-letter-exchange") in (FILTER, DISCARD)

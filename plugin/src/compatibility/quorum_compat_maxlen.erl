@@ -50,11 +50,14 @@ overflow(Q) ->
 on_stock(rabbit_classic_queue, <<"reject-publish-dlx">> = Overflow) -> Overflow;
 on_stock(_, _) -> <<"drop-head">>.
 
-%% A policy's limit counts only beside the policy's own exchange, which ends at-least-once dead-lettering anyway.
-%% A team's general limit must not end it for a retry queue.
 has_own_limit(Q) ->
-    Limits = [argument(Key, Q) || Key <- ?LIMITS] ++ [of_policy(Key, Q) || is_own(of_policy(?EXCHANGE, Q)), Key <- ?LIMITS],
+    Limits = [argument(Key, Q) || Key <- ?LIMITS] ++ [of_policy(Key, Q) || counts_policy(Q), Key <- ?LIMITS],
     lists:any(fun is_integer/1, Limits).
+
+%% A team's general limit alone must not end the at-least-once dead-lettering of a retry queue. A classic queue has none.
+counts_policy(Q) ->
+    IsClassic = amqqueue:get_type(Q) =:= rabbit_classic_queue,
+    IsClassic orelse is_own(of_policy(?EXCHANGE, Q)) orelse of_policy(<<"overflow">>, Q) =/= undefined.
 
 has_own_exchange(Q) -> is_own(exchange(Q)).
 

@@ -277,6 +277,15 @@ def test_a_policy_with_a_limit_and_an_exchange_dead_letters_the_overflow(team, c
     assert_dead_letters_overflow(channel, queue)
 
 
+@pytest.mark.parametrize(("kind", "overflow"), [("quorum", {"overflow": "drop-head"}), ("classic", {})])
+def test_a_policys_limit_dead_letters_into_the_exchange_of_an_argument(team, channel, kind, overflow):
+    queue = team.new_name()
+    arguments = spilling(channel, queue) | {"x-queue-type": kind}
+    set_policy(team, queue, {"max-length": arguments.pop("x-max-length")} | overflow)
+    declare(channel, queue, arguments)
+    assert_dead_letters_overflow(channel, queue)
+
+
 @pytest.mark.parametrize("kind", ["quorum", "classic"])
 @pytest.mark.parametrize("target", ["missing", "unbound", "no queue", "itself"])
 def test_overflow_without_a_route_is_kept(team, channel, kind, target):

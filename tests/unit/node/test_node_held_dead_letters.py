@@ -85,3 +85,21 @@ def test_a_queue_that_would_dead_letter_its_overflow_keeps_the_policy_that_holds
 
     with pytest.raises(Rejected, match="queue jobs") if is_refused else nullcontext():
         held_dead_letters.require_kept(Broker(request), "shop", [held_dead_letters.Change("policies", "own", None)])
+
+
+@pytest.mark.parametrize(("overflow", "is_refused"), [({"overflow": "drop-head"}, True), ({}, False)])
+def test_a_policys_limit_deletes_held_letters_only_with_drop_head(overflow, is_refused):
+    def request(_method, path, **_):
+        bodies = {
+            "held-dead-letters": [{"vhost": "shop", "name": "jobs", "messages": 3, "seconds": 60}],
+            "queues": [{"name": "jobs", "arguments": {"x-dead-letter-exchange": "failed"}}],
+            "policies": [{"name": name, **policy} for name, policy in limits.policies().items()],
+            "operator-policies": [{"name": "cap", "pattern": ".*", "definition": {"overflow": "reject-publish"}}],
+            "plugin-status": [],
+        }
+        return Answer(200, bodies[path.split("/")[2]])
+
+    merged = limits.policies()[limits.QUORUM_QUEUES]["definition"]
+    policy = {"pattern": "^jobs", "definition": {**merged, "max-length": 100, **overflow}}
+    with pytest.raises(Rejected, match="queue jobs") if is_refused else nullcontext():
+        held_dead_letters.require_kept(Broker(request), "shop", [held_dead_letters.Change("policies", "own", policy)])

@@ -124,7 +124,7 @@ def has_own_exchange(settings: Mapping[str, Any]) -> bool:
     return settings.get("x-dead-letter-exchange") not in (None, limits.FILTER, limits.DISCARD)
 
 
-def dead_letters_overflow(arguments: Mapping[str, Any], policy: Mapping[str, Any]) -> bool:
+def dead_letters_overflow(arguments: Mapping[str, Any], policy: Mapping[str, Any], *, is_classic: bool) -> bool:
     """Whether the plugin lets a new queue do that (plugin/src/compatibility/quorum_compat_maxlen.erl).
 
     `policy` is the definition of its regular policy.
@@ -134,7 +134,8 @@ def dead_letters_overflow(arguments: Mapping[str, Any], policy: Mapping[str, Any
         of_policy.pop("x-dead-letter-strategy", None)  # the cluster's strategy is no request
     settings = {**of_policy, **arguments}
 
-    has_own_limit = any(f"x-{key}" in (settings if has_own_exchange(of_policy) else arguments) for key in LENGTHS)
+    counts_policy = is_classic or has_own_exchange(of_policy) or "overflow" in policy
+    has_own_limit = any(f"x-{key}" in (settings if counts_policy else arguments) for key in LENGTHS)
     is_at_least_once = settings.get("x-dead-letter-strategy") == "at-least-once"
     asks_for_nacks = is_at_least_once or any(
         str(one.get("x-overflow")).startswith("reject-publish") for one in (arguments, of_policy)
@@ -195,8 +196,8 @@ def _implied(
 
     # The plugin exempts a queue that drops its oldest messages from the cluster's own operator policies.
     is_default = operator in (limits.QUORUM_QUEUES, limits.CLASSIC_QUEUES) or operator.startswith(limits.DELIVERY_LIMIT)
-    drops_head = arguments.get("x-overflow") == "drop-head" or dead_letters_overflow(arguments, regular["definition"])
-    if is_default and drops_head:
+    spills = dead_letters_overflow(arguments, regular["definition"], is_classic=kind == CLASSIC)
+    if is_default and (arguments.get("x-overflow") == "drop-head" or spills):
         return {"overflow": "drop-head"}
 
     if asked := arguments.get("x-overflow"):

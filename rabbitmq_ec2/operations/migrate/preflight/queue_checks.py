@@ -61,7 +61,8 @@ def overflowing_queues(case: Case) -> Iterator[Finding]:
 
     for place, arguments, settings in _queues(case):
         policy = {key.removeprefix("x-"): value for key, value in settings.items()}
-        if "x-overflow" not in arguments and dead_letters_overflow(arguments, policy):
+        is_classic = arguments.get("x-queue-type") == "classic"
+        if "x-overflow" not in arguments and dead_letters_overflow(arguments, policy, is_classic=is_classic):
             text = f"when queue {place[1]} is full, the target dead-letters its oldest messages, and nacks no publish"
             remedy = "If its publishers rely on nacks, set overflow reject-publish in its policy."
             yield Finding("unknown", case.owners(place), text, remedy)
