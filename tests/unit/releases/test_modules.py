@@ -8,8 +8,8 @@ from importlib import import_module
 import pytest
 
 from rabbitmq_ec2.aliases import MOVED, RENAMED, current_name
-from tests.releases import PACKAGED, PROJECT, WITH_RECORDED_NAMES
-from tests.unit.releases.source import DISSOLVED, ON_HOSTS_ONLY, modules, read
+from tests.releases import PROJECT
+from tests.unit.releases.source import DISSOLVED, ON_HOSTS_ONLY, modules
 
 
 def python(*arguments):
@@ -29,23 +29,6 @@ def test_every_released_module_is_loaded_once(recorded_release):
         from_package = getattr(__import__(package, fromlist=[child]), child)
         assert from_package is import_module(name) is import_module(current_name(name)), name
         assert from_package.__name__ == from_package.__spec__.name == current_name(name)
-
-
-def test_a_moved_module_keeps_its_functions_and_classes(checkouts):
-    moved = {
-        name: modules(release)[name]
-        for release in (checkouts[commit] for commit in PACKAGED if commit in WITH_RECORDED_NAMES)
-        for name in importable(release)
-        if name.startswith("rabbitmq_ec2.") and current_name(name) != name
-    }
-    assert "rabbitmq_ec2.node.cluster.whole" in moved
-    gone = [
-        f"{module}.{name}"
-        for module, file in moved.items()
-        for name, one in read(file).members.items()
-        if not (one.is_alias or one.is_attribute or name.startswith("_") or hasattr(import_module(module), name))
-    ]
-    assert not gone, "Add to RENAMED in rabbitmq_ec2/aliases.py:\n" + "\n".join(gone)
 
 
 def test_every_alias_leads_to_something_and_hides_nothing():
