@@ -85,7 +85,9 @@ def _resources(deployment):
         "the Region's vaults and recovery points": f"arn:aws:backup:{here}:*",
         "the role in `restore-role-arn`": parameter("restore-role-arn"),
         "the role in `backup-reader-role-arn`": parameter("backup-reader-role-arn"),
-        "`function:<cluster>-rotation`": f"arn:aws:lambda:{here}:function:{cluster}-rotation",
+        "`function:<cluster>-rotation` and `function:<cluster>-certificate`": [
+            f"arn:aws:lambda:{here}:function:{cluster}-{purpose}" for purpose in ("rotation", "certificate")
+        ],
         "the CDK's asset bucket": "arn:aws:s3:::cdk-*",
         "the bucket in `restore-bucket`": bucket("restore-bucket"),
         "the backup buckets": bucket("backup-bucket"),

@@ -26,7 +26,8 @@ def test_preflight_looks_for_every_name_that_a_leftover_could_take(synthesis: Sy
         and resource.get("Properties", {}).keys() & {"Name", _name_of(resource["Type"])}
     }
     rotates = synthesis.environment.secrets.rotation_days is not None
-    assert named - ELSEWHERE == NAMED.keys() - (set() if rotates else {"AWS::Lambda::Function"})
+    has_function = rotates or synthesis.environment.access.management.uses_cluster_ca
+    assert named - ELSEWHERE == NAMED.keys() - (set() if has_function else {"AWS::Lambda::Function"})
 
 
 def test_preflight_knows_this_clusters_alarms_from_anothers(synthesis: Synthesis) -> None:

@@ -112,13 +112,14 @@ def test_nothing_is_open_to_the_world(synthesis: Synthesis) -> None:
 
 def statements(synthesis: Synthesis) -> Iterator[dict[str, Any]]:
     """The nodes' role, statement by statement."""
-    [role] = [
-        role
-        for role in synthesis.properties("AWS::IAM::Role")
-        if "ec2.amazonaws.com" in str(role["AssumeRolePolicyDocument"])
+    [(name, role)] = [
+        (name, role["Properties"])
+        for name, role in synthesis.resources("AWS::IAM::Role").items()
+        if "ec2.amazonaws.com" in str(role["Properties"]["AssumeRolePolicyDocument"])
     ]
     assert "ManagedPolicyArns" not in role
-    for policy in role["Policies"]:
+    attached = [policy for policy in synthesis.properties("AWS::IAM::Policy") if {"Ref": name} in policy["Roles"]]
+    for policy in (*role["Policies"], *attached):
         yield from policy["PolicyDocument"]["Statement"]
 
 

@@ -58,9 +58,10 @@ def _aliases(target: Target) -> Iterator[tuple[str, str]]:
 
 
 def _functions(target: Target) -> Iterator[tuple[str, str]]:
-    name = f"{target.environment.cluster_name}-rotation"
-    if none_if("ResourceNotFoundException", target.aws.functions.get_function, FunctionName=name):
-        yield name, name
+    for purpose in ("rotation", "certificate"):
+        name = f"{target.environment.cluster_name}-{purpose}"
+        if none_if("ResourceNotFoundException", target.aws.functions.get_function, FunctionName=name):
+            yield name, name
 
 
 NAMED: dict[str, tuple[str, Taken, str]] = {
