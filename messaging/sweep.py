@@ -40,8 +40,8 @@ CONFIRM_SECONDS = queue_probe.ANSWER_SECONDS
 
 CHANGED = "the selected messages are not those of the dry run"
 NEEDS_ROUTING = (
-    "it is a delayed message without a route, which only `rabbitmq-ec2 dead-letters replay VHOST --unroutable` can "
-    "send, with the plugin's backup part"
+    "it is a delayed message without a route, which only "
+    "`rabbitmq-ec2 dead-letters replay VHOST --unroutable --env ENV` can send, with the plugin's backup part"
 )
 
 
