@@ -138,6 +138,12 @@ def close_aborted(migration: Migration, sides: Sides) -> None:
 
 
 def _close(migration: Migration, sides: Sides, *, is_verified: bool) -> None:
+    # A queue that was only just declared again looks like an unavailable one, so it is not yet reported as a loss.
+    if unmarked := Expirations(migration, sides).unmarked():
+        vhost, name = min(unmarked)
+        remedy = "Run this again once the source shows that queue's length. If its node is down, start that node."
+        raise OperationError(f"queue {name} ({vhost}) may have expired on the source", remedy, ExitCode.NOT_READY)
+
     Ledger(sides).close(_scope(migration, sides), is_verified=is_verified)
 
     queue_marks.remove_all(sides.source)

@@ -99,6 +99,12 @@ class Expirations:
             self._ledger.strike(*(entry for kind, place in accepted for entry in entries_of(kind, [place])))
         return set(names) - {name for _, (_, name) in accepted}
 
+    def unmarked(self) -> set[Place]:
+        """The source's needed queues that have lost their mark: each has expired, unless its node is down."""
+        entries = self._ledger.read()
+        marked = (places_of(_NEEDED, entries) & places_of(_MARKED, entries)).intersection(self._migration.queues())
+        return marked - queue_marks.marked(self._source, marked)
+
     def _expired(self, source: View, target: View) -> set[tuple[str, Place]]:
         """Each with the prefix of its entry."""
         entries = self._ledger.read()
@@ -115,10 +121,8 @@ class Expirations:
         }
 
     def _vanished(self, source: View) -> set[Place]:
-        entries = self._ledger.read()
-        needed = places_of(_NEEDED, entries).intersection(self._migration.queues())
-        marked = (needed & places_of(_MARKED, entries)) - _unavailable(source)
-        return (needed - source.queues.keys()) | (marked - queue_marks.marked(self._source, marked))
+        needed = places_of(_NEEDED, self._ledger.read()).intersection(self._migration.queues())
+        return (needed - source.queues.keys()) | (self.unmarked() - _unavailable(source))
 
 
 def _unavailable(source: View) -> set[Place]:

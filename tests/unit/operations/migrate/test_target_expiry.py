@@ -181,6 +181,23 @@ def test_a_mark_may_be_missing_while_the_source_queues_node_is_down(pair, return
     assert lost(pair) == ([] if returns_with_its_mark else ["q"])
 
 
+@pytest.mark.parametrize("command", ["verify", "abort"])
+def test_a_queue_that_was_only_just_declared_again_keeps_the_migration_open(pair, command):
+    pair.source.holds(expiring(5))
+    pair.follow()
+    pair.source.lists[MARKS] = []
+    pair.source.holds({key: value for key, value in expiring().items() if key != "messages"})
+
+    words = ["migrate", command, "--absent", "app", "--absent", "shop"]
+    result = CliRunner().invoke(app, words)
+    assert result.exit_code == 1
+    assert "may have expired" in result.output
+
+    pair.source.holds(expiring())
+    assert lost(pair) == ["q"]
+    assert CliRunner().invoke(app, [*words, "--accept-expired=q"]).exit_code == 0
+
+
 @pytest.mark.parametrize("count", [0, 5])
 @pytest.mark.parametrize("is_given_up", [False, True])
 def test_a_links_queue_is_lost_if_its_exchange_got_messages_and_the_link_is_still_wanted(pair, count, is_given_up):
