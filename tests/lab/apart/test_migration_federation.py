@@ -147,6 +147,7 @@ def test_a_links_queue_that_expired_and_came_back_fails_verify(pair, tmp_path):
         shop.federation.off()
         assert len(shop.take(shop.source, "jobs")) == 40
         assert shop.take(shop.target, "jobs") == []
+        until(lambda: not look(shop.sides.source).messages.get((shop.vhost, "jobs")))  # statistics are seconds old
 
         said = shop.call("verify", "--absent", "worker", expect=1)
         assert "--accept-expired 'federation: events -> new'" in said

@@ -67,10 +67,10 @@ def check(directory, cluster, seed, cases):
 
 def test_a_sample_of_values_does_no_harm(tmp_path):
     if replayed := os.environ.get("VALUES_CASE"):
-        print(check(tmp_path, 60, "none", [Case.parse(replayed)]))
+        print(check(tmp_path, 63, "none", [Case.parse(replayed)]))
         return
     known = [Case.parse(line) for line in ONCE_HARMFUL.strip().splitlines()]
-    outcomes = check(tmp_path, 60, 1, known + generate(1, messages=80, others=60))
+    outcomes = check(tmp_path, 63, 1, known + generate(1, messages=80, others=60))
     assert [str(case) for case in known if outcomes[case] != "worked"] == []
     assert_mostly_delivered(outcomes)
 
