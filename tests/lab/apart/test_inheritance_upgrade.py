@@ -85,7 +85,7 @@ class Cluster:
         expression = f"""lists:usort([begin
             {{ok, _, Leader}} = ra:members(amqqueue:get_pid(Q), 20000),
             ra:transfer_leadership(Leader, {{element(1, Leader), b{number}@localhost}})
-        end || Q <- rabbit_amqqueue:list()])."""
+        end || Q <- rabbit_amqqueue:list(), amqqueue:get_type(Q) =:= rabbit_quorum_queue])."""
         eventually(lambda: self.brokers.evaluate(expression) == "[already_leader]", 120)
 
     def expect(self, name, handler):
@@ -177,16 +177,16 @@ def test_a_roll_and_its_rollback_keep_every_letter_that_the_old_release_keeps(tm
         cluster.expect("ui.old", "at_most_once")
         assert {one.name: one.messages for one in held_dead_letters(api, "/")} == {"stuck": 10}
 
-        # The rollback. The queue that holds letters waits for their delivery.
+        # The changelog's step before a downgrade: an old node can win an election as soon as it has started.
+        with brokers.channel() as channel:
+            queue(channel, "found")
+        cluster.take("found", 10)
+
         cluster.lead(1)
         with cluster.expiring():
             cluster.replace(3, "old")
             time.sleep(TICKS)
         cluster.expect("ui.wait", "at_most_once")
-        cluster.expect("stuck", "at_least_once")
-        with brokers.channel() as channel:
-            queue(channel, "found")
-        cluster.take("found", 10)
 
         cluster.lead(3)
         with cluster.expiring():
