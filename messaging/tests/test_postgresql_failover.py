@@ -14,12 +14,14 @@ from messaging.testing.postgresql import _binaries, _wait_for
 from messaging.tests.bench import a_message, paid
 from messaging.tests.fakes.amqp import AmqpServer
 from messaging.tests.fakes.tables import a_broker
+from messaging.tests.postgres import empty
 from messaging.tests.waiting import eventually
 
 
 @pytest.fixture(scope="module")
-def standby(postgresql):
+def standby(postgresql, _engine):
     """The directory of its socket."""
+    empty(_engine)  # or it would show an earlier test's service as the tables' owner until it has caught up
     writer = Path(make_url(postgresql).query["host"])
     data = writer / "standby"
     user = ["--reuid=postgres", "--regid=postgres", "--init-groups"] if os.geteuid() == 0 else []
