@@ -15,6 +15,9 @@ OURS = "this project"
 START_SECONDS, SETTLED_SECONDS = 120.0, 5.0
 """For the brokers to take queues after a restart, and from then on until it is measured."""
 
+AGENT_START_SECONDS = 15.0
+"""For an agent to run each of its tasks for the first time."""
+
 PLACE = "/run/benchmark"
 DROPIN = "/run/systemd/system/rabbitmq-server.service.d/99-benchmark.conf"
 
@@ -76,10 +79,18 @@ class Hosts:
         self._run(f"rm -rf {DATA} {USERS}")
 
     def restore(self) -> None:
-        """Restarts all brokers with the project's configuration and agent."""
+        """Restarts all brokers with the project's configuration, but not yet their agents."""
         self._run(STOP)
         self._run(START)
+
+    def start_agents(self) -> None:
+        """Call it once the cluster has formed, so that the agents find no outage.
+
+        For two minutes after an outage, each agent runs `rabbitmqctl` twice a minute. On two shared cores, that takes
+        a fifth of a short run.
+        """
         self._run("systemctl start rabbitmq-node-agent")
+        time.sleep(AGENT_START_SECONDS)
 
     def _run(self, script: str) -> None:
         with ThreadPoolExecutor(len(self._names)) as threads:

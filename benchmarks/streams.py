@@ -68,7 +68,7 @@ KEPT = rf"{LISTENERS}|^queue_leader_locator"
 STOCK_WITH_TLS, STOCK, PREVIOUS = "stock with TLS", "stock", "previous release"
 
 WARM_UP_SECONDS = 1
-"""Of each case in every turn. With their setup, these outlast the loading of modules and the agent's first tasks."""
+"""Of each case in every turn. With their setup, these outlast the loading of modules."""
 
 Samples = dict[tuple[str, str, str], list[float]]
 """One value for each round, by case, column and brokers."""
@@ -103,6 +103,8 @@ def restart(deployment: Deployment, brokers: str) -> None:
     else:
         Hosts(deployment).restart_as_stock(KEPT, tls=brokers == STOCK_WITH_TLS)
     await_cluster(deployment)
+    if brokers == OURS:
+        Hosts(deployment).start_agents()
 
 
 def require_brokers(deployment: Deployment, brokers: str) -> None:
