@@ -54,11 +54,13 @@ follow_refresh(Expiry) ->
           end).
 
 intercept(Method, Content, {VHost, User}) ->
-    plugin_heaps:fit(),
     {method(Method, VHost, User), Content}.
 
-intercept(Msg, #{protocol := amqp091, vhost := VHost}, incoming, _) -> quorum_compat_tx:published(Msg, VHost), Msg;
-intercept(Msg, #{protocol := amqp091}, outgoing, _) -> plugin_heaps:fit(), quorum_compat_priority:published(Msg);
+intercept(Msg, #{protocol := amqp091, vhost := VHost}, incoming, _) ->
+    plugin_heaps:fit(Msg),
+    quorum_compat_tx:published(Msg, VHost),
+    Msg;
+intercept(Msg, #{protocol := amqp091}, outgoing, _) -> plugin_heaps:fit(Msg), quorum_compat_priority:published(Msg);
 intercept(Msg, _, outgoing, _) -> quorum_compat_priority:published(Msg);
 intercept(Msg, _, _, _) -> Msg.
 

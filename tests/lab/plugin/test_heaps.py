@@ -52,10 +52,16 @@ def test_a_heap_is_large_only_while_its_process_is_busy(tmp_path):
         assert int(brokers.evaluate(KIB_OF_BUSY_QUEUE)) < 363
 
 
-# The minimum heap, in words, of a process that has been busy for seconds while it holds MIB of binaries.
+# The minimum heap, in words, of a process that has been busy with CALL for seconds while it holds MIB of binaries.
 HEAP_WITH_BINARIES = """
+Content = rabbit_basic:build_content(rabbit_basic:properties([]), binary:copy(<<0>>, BYTES)),
+{ok, Msg} = mc_amqpl:message(rabbit_misc:r(<<"/">>, exchange, <<>>), <<"q">>, Content),
+Publish = fun() ->
+    quorum_compat:intercept({'basic.publish', 0, <<>>, <<"q">>, false, false}, Content, {<<"/">>, nobody}),
+    quorum_compat:intercept(Msg, #{protocol => amqp091, vhost => <<"/">>}, incoming, #{})
+end,
 Work = fun Loop(Until, Held) ->
-    plugin_heaps:fit(),
+    CALL,
     erlang:bump_reductions(4000),
     case erlang:monotonic_time(millisecond) < Until of
         true -> Loop(Until, Held);
@@ -70,8 +76,20 @@ receive {'DOWN', Monitor, _, _, {Words, _}} -> Words end.
 """
 
 
-def test_a_busy_process_with_many_large_messages_keeps_its_usual_heap(tmp_path):
+def heap_words(brokers, call, mib, size=0):
+    expression = HEAP_WITH_BINARIES.replace("CALL", call).replace("MIB", str(mib)).replace("BYTES", str(size))
+    return int(brokers.evaluate(expression))
+
+
+def test_a_busy_replica_with_many_large_messages_keeps_its_usual_heap(tmp_path):
     with plain_brokers(broker_image(), tmp_path, count=1, cluster=48) as brokers:
-        few, many = (int(brokers.evaluate(HEAP_WITH_BINARIES.replace("MIB", mib))) for mib in ("4", "200"))
+        few, many = (heap_words(brokers, "plugin_heaps:fit()", mib) for mib in (30, 200))
 
     assert many < 32768 <= few
+
+
+def test_a_busy_channel_is_judged_by_its_messages_and_not_by_the_socket_buffers_that_they_are_slices_of(tmp_path):
+    with plain_brokers(broker_image(), tmp_path, count=1, cluster=48) as brokers:
+        small, large = (heap_words(brokers, "Publish()", 200, size) for size in (1024, 1024**2))
+
+    assert large < 32768 <= small
