@@ -10,9 +10,9 @@
 %% Reductions per millisecond from which a process is busy, and the milliseconds over which they are counted.
 -define(BUSY, 500).
 -define(PERIOD, 1000).
-%% Words of binaries, 64 MiB. Ra lets every replica have 23 MiB between two collections, and one that is busy with
-%% messages of 1 KiB reaches 37 MiB.
--define(MANY_BINARIES, (8 bsl 20)).
+%% Words of binaries, 32 MiB. Ra lets every replica have 23 MiB between two collections. With twice this limit, a
+%% replica has the large heap for much of a flood of 1 MiB messages.
+-define(MANY_BINARIES, (4 bsl 20)).
 %% Bytes. The few hundred messages between two collections of a large heap then stay below MANY_BINARIES.
 -define(LARGE_MESSAGE, 65536).
 

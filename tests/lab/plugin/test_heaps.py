@@ -83,7 +83,7 @@ def heap_words(brokers, call, mib, size=0):
 
 def test_a_busy_replica_with_many_large_messages_keeps_its_usual_heap(tmp_path):
     with plain_brokers(broker_image(), tmp_path, count=1, cluster=48) as brokers:
-        few, many = (heap_words(brokers, "plugin_heaps:fit()", mib) for mib in (30, 200))
+        few, many = (heap_words(brokers, "plugin_heaps:fit()", mib) for mib in (25, 200))
 
     assert many < 32768 <= few
 
