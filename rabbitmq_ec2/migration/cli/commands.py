@@ -121,11 +121,12 @@ def plan(
     for output in (csv, html):
         if output and output.exists() and any(map(output.samefile, input_files(sheet))):
             raise OperationError(f"{output} is an input of this plan", "Write to another file.", ExitCode.REFUSED)
-    found = current_plan(migration, sides)
+    source = look(sides.source)
+    found = current_plan(migration, sides, view=source)
     console.print(as_table(found))
     for wave in found:
         console.print(f"Before wave {wave.number}: {check_before(found, wave)}", soft_wrap=True)
-    for finding in shared_users(migration, found, look(sides.source)):
+    for finding in shared_users(migration, found, source):
         console.print(f"Note: {finding.what}. {finding.remedy}", soft_wrap=True)
     if csv:
         text = as_csv(found)

@@ -10,7 +10,7 @@ from typing import Any
 
 from rabbitmq_ec2.migration.clusters.sides import Sides
 from rabbitmq_ec2.migration.clusters.stored_state import Ledger
-from rabbitmq_ec2.migration.clusters.view import look
+from rabbitmq_ec2.migration.clusters.view import View, look
 from rabbitmq_ec2.migration.file.model import Migration
 from rabbitmq_ec2.migration.plan.recognition import indistinguishable
 from rabbitmq_ec2.migration.plan.unmovable import find_ties
@@ -25,21 +25,23 @@ _BEGUN = ("federation", "shovels", "battery ")
 Bindings = Sequence[Mapping[str, Any]]
 
 
-def current_plan(migration: Migration, sides: Sides, bindings: Bindings | None = None) -> list[Wave]:
-    """Read-only. `bindings` are the source's, if the caller has them."""
+def current_plan(
+    migration: Migration, sides: Sides, bindings: Bindings | None = None, view: View | None = None
+) -> list[Wave]:
+    """Read-only. `bindings` and `view` are the source's, if the caller has them."""
     if bindings is None:
         bindings = sides.source.bindings(migration.vhosts())
 
     groups = _kept_groups(sides)
     if groups is None:
-        groups = _tied_groups(migration, sides, bindings)
+        groups = _tied_groups(migration, sides, bindings, view or look(sides.source))
     return waves(migration, feeds(bindings), groups)
 
 
 def keep_plan(migration: Migration, sides: Sides) -> None:
     """Record which services move together, unless the migration has begun. Call it before any other ledger entry."""
     if _kept_groups(sides) is None:
-        groups = _tied_groups(migration, sides, sides.source.bindings(migration.vhosts()))
+        groups = _tied_groups(migration, sides, sides.source.bindings(migration.vhosts()), look(sides.source))
         Ledger(sides).note(_GROUPS + json.dumps(groups))
 
 
@@ -51,7 +53,7 @@ def _kept_groups(sides: Sides) -> list[Sequence[str]] | None:
     return [] if any(entry.startswith(_BEGUN) for entry in entries) else None
 
 
-def _tied_groups(migration: Migration, sides: Sides, bindings: Bindings) -> list[Sequence[str]]:
-    ties = find_ties(migration, sides.source, bindings)
+def _tied_groups(migration: Migration, sides: Sides, bindings: Bindings, view: View) -> list[Sequence[str]]:
+    ties = find_ties(migration, sides.source, bindings, view)
     tied = {tuple(tie.services) for tie in ties if tie.readers and tie.writers}
-    return [*sorted(tied.union(indistinguishable(migration.services, look(sides.source))))]
+    return [*sorted(tied.union(indistinguishable(migration.services, view)))]

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from rabbitmq_ec2.migration.clusters.sides import Side
-from rabbitmq_ec2.migration.clusters.view import Place, View, look
+from rabbitmq_ec2.migration.clusters.view import Place, View
 from rabbitmq_ec2.migration.file.model import Migration
 from rabbitmq_ec2.migration.plan.recognition import SERVER_NAMED, owners
-from rabbitmq_ec2.migration.plan.waves import feeds
+from rabbitmq_ec2.migration.plan.waves import feeds, queues_by_exchange
 
 Kind = Literal["stream", "subscription", "replies"]
 
@@ -44,20 +44,19 @@ def is_celery_control(queue: str) -> bool:
     return queue.endswith(".pidbox") or queue.startswith("celeryev.")
 
 
-def find_ties(migration: Migration, source: Side, bindings: Sequence[Mapping[str, Any]]) -> list[Tie]:
+def find_ties(migration: Migration, source: Side, bindings: Sequence[Mapping[str, Any]], view: View) -> list[Tie]:
     """The ties that the source shows now. Those of a client's own queue disappear when that client moves."""
-    view = look(source)
     fed = feeds(bindings)
     bound = {queue for _, queue in fed}
-    consumers = migration.queues()
+    consumers, vhosts, reached = migration.queues(), migration.vhosts(), queues_by_exchange(fed)
     written = {
-        name: {queue for (vhost, exchange), queue in fed if vhost == service.vhost and exchange in service.publishes}
+        name: {queue for exchange in service.publishes for queue in reached.get((service.vhost, exchange), ())}
         for name, service in migration.services.items()
     }
 
     found = []
     for queue in sorted({*view.streams, *client_queues(source)}):
-        if queue[0] not in migration.vhosts() or is_celery_control(queue[1]):
+        if queue[0] not in vhosts or is_celery_control(queue[1]):
             continue
 
         readers = frozenset(consumers.get(queue, ())) | _connected_readers(migration, view, queue)

@@ -42,7 +42,7 @@ def waves(migration: Migration, feeds: Iterable[tuple[Place, Place]], tied: Iter
     rest = named.pop(0, {})
     found = [named[number] for number in sorted(named)]
     current: dict[str, Service] = {}
-    fed = _queues_by_exchange(feeds)
+    fed = queues_by_exchange(feeds)
     size = migration.wave_size
     for group in _groups([*migration.queues().values(), *tied], rest, fed):
         roles = {service.role for service in current.values()}
@@ -65,7 +65,7 @@ def too_early(plan: Sequence[Wave], feeds: Iterable[tuple[Place, Place]]) -> lis
     """Describe each service that would publish on the target while its consumers are still on the source."""
     moves = {name: wave.number for wave in plan for name in wave.services}
     services = {name: service for wave in plan for name, service in wave.services.items()}
-    fed = _queues_by_exchange(feeds)
+    fed = queues_by_exchange(feeds)
     consumers: dict[Place, list[str]] = defaultdict(list)
     for name, service in services.items():
         for queue in service.consumes:
@@ -89,7 +89,8 @@ def _published(services: Iterable[Service]) -> frozenset[Place]:
     return frozenset((service.vhost, exchange) for service in services for exchange in service.publishes)
 
 
-def _queues_by_exchange(feeds: Iterable[tuple[Place, Place]]) -> dict[Place, set[Place]]:
+def queues_by_exchange(feeds: Iterable[tuple[Place, Place]]) -> dict[Place, set[Place]]:
+    """Index the pairs of `feeds`."""
     fed: dict[Place, set[Place]] = {}
     for exchange, queue in feeds:
         fed.setdefault(exchange, set()).add(queue)

@@ -14,7 +14,7 @@ from rabbitmq_ec2.migration.plan.progress import strangers
 from rabbitmq_ec2.migration.plan.recognition import SERVER_NAMED, candidates
 from rabbitmq_ec2.migration.plan.shared_users import shared_users
 from rabbitmq_ec2.migration.plan.unmovable import ends_with_client
-from rabbitmq_ec2.migration.plan.waves import downstream, feeds, too_early
+from rabbitmq_ec2.migration.plan.waves import downstream, feeds, queues_by_exchange, too_early
 from rabbitmq_ec2.migration.preflight.connection_limits import connection_limits
 from rabbitmq_ec2.migration.preflight.facts import Case
 from rabbitmq_ec2.migration.preflight.frameworks import celery_workers, nameko, symfony_messenger
@@ -136,11 +136,12 @@ def access(case: Case) -> Iterator[Finding]:
 
 def waiting_rooms(case: Case) -> Iterator[Finding]:
     """How many messages wait in queues until they expire. The shovels must not end before the last comes out."""
+    vhosts = case.migration.vhosts()
     for queue in case.queues:
         arguments = {**case.policy_of(queue), **(queue.get("arguments") or {})}
-        if queue["vhost"] not in case.migration.vhosts() or not arguments.keys() >= WAITING_ROOM:
+        if queue["vhost"] not in vhosts or not arguments.keys() >= WAITING_ROOM:
             continue
-        if (queue["vhost"], queue["name"]) in case.migration.queues():
+        if (queue["vhost"], queue["name"]) in case.listed:
             continue
         seconds = arguments["x-message-ttl"] / 1000
         count = queue.get("messages", 0)
@@ -172,7 +173,7 @@ def delayed_messages(case: Case) -> Iterator[Finding]:
 
 def dead_letter_loops(case: Case) -> Iterator[Finding]:
     """Queues whose dead letters come back to them."""
-    reached = feeds(case.definitions["bindings"])
+    reached = queues_by_exchange(feeds(case.definitions["bindings"]))
     after: dict[Place, set[Place]] = {}
     for queue in case.definitions["queues"]:
         place = (queue["vhost"], queue["name"])
@@ -182,7 +183,7 @@ def dead_letter_loops(case: Case) -> Iterator[Finding]:
         if exchange == "" and key and isinstance(key, str):
             after[place] = {(place[0], key)}
         elif exchange:
-            after[place] = {queue for source, queue in reached if source == (place[0], exchange)}
+            after[place] = reached.get((place[0], exchange), set())
     for place in sorted(after):
         if place in downstream(place, after):
             text = f"dead letters of queue {place[1]} in {place[0]} can come back to it"

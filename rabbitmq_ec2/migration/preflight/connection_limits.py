@@ -21,10 +21,11 @@ def connection_limits(case: Case) -> Iterator[Finding]:
     delaying = delay_queues(case.migration, case.source, case.target, of=case.source)
     without_shovel = {*delaying, *case.source.relayed}
     queues = [one for place, one in case.source.queues.items() if one.is_movable and place not in without_shovel]
+    renewed = renewable(case.migration, case.source)
 
     for vhost in case.migration.vhosts():
         shovels = sum(queue.vhost == vhost for queue in queues)
-        renewals = int(vhost in renewable(case.migration, case.source))
+        renewals = int(vhost in renewed)
         clients = sum(connection.vhost == vhost for connection in connections)
 
         # A client that restarts often connects before its old connection has closed.

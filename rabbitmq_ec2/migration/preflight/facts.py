@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from rabbitmq_ec2.cluster import listings
@@ -40,15 +41,23 @@ class Case:
 
     def policy_of(self, queue: Mapping[str, Any]) -> dict[str, Any]:
         """The source's policy for a queue, as the equivalent queue arguments."""
-        live = next((q for q in self.queues if (q["vhost"], q["name"]) == (queue["vhost"], queue["name"])), {})
-        for policy in self.definitions["policies"]:
-            if (policy["vhost"], policy["name"]) == (queue["vhost"], live.get("policy")):
-                return {f"x-{key}": value for key, value in policy["definition"].items()}
-        return {}
+        definition = self._policies.get((queue["vhost"], queue["name"]), {})
+        return {f"x-{key}": value for key, value in definition.items()}
+
+    @cached_property
+    def _policies(self) -> dict[Place, Mapping[str, Any]]:
+        """The definition of each queue's policy."""
+        named = {(policy["vhost"], policy["name"]): policy["definition"] for policy in self.definitions["policies"]}
+        return {(one["vhost"], one["name"]): named.get((one["vhost"], one.get("policy")), {}) for one in self.queues}
+
+    @cached_property
+    def listed(self) -> Mapping[Place, Sequence[str]]:
+        """The sheet's queues, each with the services that consume it."""
+        return self.migration.queues()
 
     def owners(self, place: Place) -> str:
         """Who answers for a queue."""
-        names = self.migration.queues().get(place, [])
+        names = self.listed.get(place, [])
         return ", ".join(sorted({self.migration.services[name].owner for name in names})) or "the source's operator"
 
 
@@ -57,10 +66,11 @@ def read_case(migration: Migration, sides: Sides) -> Case:
     source, target = sides.source.broker, sides.target.broker
     definitions = listings.definitions(source)[0]
     bindings = listings.bindings(source)[0]  # an export lacks those of exclusive queues
+    view = look(sides.source)
     return Case(
         migration=migration,
         sides=sides,
-        source=look(sides.source),
+        source=view,
         target=look(sides.target),
         source_overview=source.get("overview?disable_stats=true", dict),
         target_overview=target.get("overview?disable_stats=true", dict),
@@ -71,6 +81,6 @@ def read_case(migration: Migration, sides: Sides) -> Case:
         publishers=[connection for connection, count in published_by(source) if count],
         limits=target.get("operator-policies", list),
         difference=compare(sides, migration),
-        plan=current_plan(migration, sides, bindings),
-        ties=find_ties(migration, sides.source, bindings),
+        plan=current_plan(migration, sides, bindings, view),
+        ties=find_ties(migration, sides.source, bindings, view),
     )

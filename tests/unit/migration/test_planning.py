@@ -62,3 +62,16 @@ def test_the_sheets_numbers_win_and_preflight_says_what_they_separate():
     [finding] = world.findings()
     assert plan(world) == APART
     assert "billing in wave 1, shop in wave 2: give both ends the same `wave`" in finding.remedy
+
+
+def test_preflight_takes_one_view_of_the_source_because_each_costs_seconds_on_a_large_one():
+    world, paths = World(), []
+    answer = world.source.request
+
+    def request(method, path, **more):
+        paths.append(path)
+        return answer(method, path, **more)
+
+    world.source.request = request
+    assert world.findings() == []
+    assert paths.count("/api/consumers") == 1
