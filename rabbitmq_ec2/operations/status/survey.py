@@ -1,5 +1,6 @@
 """All that can be known of a cluster at one moment, and what is wrong with it."""
 
+import time
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
@@ -45,6 +46,9 @@ STALE_SECONDS = 120.0
 
 FIRST_CHECKS_SECONDS = 600.0
 """A boot waits this long for the load balancers' health checks."""
+
+SECOND_LOOK_SECONDS = 1.0
+"""A quorum queue that is being declared or deleted lacks members for less than this."""
 
 LONG_LOCK_SECONDS = 3600.0
 """A rolling update gives one node's replacement an hour."""
@@ -369,6 +373,15 @@ def survey(deployment: Deployment) -> Survey:
 def read_broker(deployment: Deployment) -> BrokerView:
     """The cluster as RabbitMQ sees it. Raises Unreachable when the management API does not answer."""
     broker = broker_of(deployment)
+    seen = _view(broker)
+    lacks_members = seen.crashed or seen.without_member or incomplete_queues(seen.queues, len(seen.running))
+    if lacks_members and all(seen.running.values()):
+        time.sleep(SECOND_LOOK_SECONDS)
+        return _view(broker)
+    return seen
+
+
+def _view(broker: Broker) -> BrokerView:
     uptime = {
         item["name"]: item["uptime"] / 1000 for item in broker.get("nodes?columns=name,uptime") if "uptime" in item
     }
