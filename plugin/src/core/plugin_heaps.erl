@@ -3,35 +3,32 @@
 %% As a fixed setting, that heap would cost most of a MiB for every channel and queue. The node's CPU bounds how many
 %% processes are busy at once, at about 60 for each core, and each keeps the heap for some seconds longer.
 -module(plugin_heaps).
--export([fit/0, fit/1]).
+-export([fit/1]).
 
 %% Words. Four times as many are slower, because they no longer fit the CPU's cache.
 -define(LARGE, 32768).
 %% Reductions per millisecond from which a process is busy, and the milliseconds over which they are counted.
 -define(BUSY, 500).
 -define(PERIOD, 1000).
-%% Words of binaries, 32 MiB. Ra lets every replica have 23 MiB between two collections. With twice this limit, a
-%% replica has the large heap for much of a flood of 1 MiB messages.
--define(MANY_BINARIES, (4 bsl 20)).
-%% Bytes. The few hundred messages between two collections of a large heap then stay below MANY_BINARIES.
+%% Only a collection frees message bodies, so fewer collections would raise the peak of a flood of large ones. After a
+%% message of more than these bytes, a process keeps its usual heap for these milliseconds. That outlasts the time
+%% for which a flooded replica receives messages without applying any.
 -define(LARGE_MESSAGE, 65536).
+-define(AFTER_LARGE_MESSAGE, 30000).
 
-%% Call it in a replica, for each piece of work. An idle leader or follower gets here with its tick.
--spec fit() -> ok.
-fit() -> follow(replica).
-
-%% Call it in a channel, for each message. An idle channel hibernates, which frees its heap until it wakes.
--spec fit(mc:state()) -> ok.
-fit(Msg) -> follow(Msg).
-
-follow(Work) ->
+%% Call it in the process, with each message or command. An idle leader or follower gets here with its tick. An idle
+%% channel does not, but it hibernates, which frees its heap until it wakes.
+-spec fit(term()) -> ok.
+fit(Work) ->
     Now = erlang:monotonic_time(millisecond),
+    %% The process's own count of binaries would not do: a small body counts with the socket buffer that it is a slice of.
+    erlang:external_size(Work) > ?LARGE_MESSAGE andalso put({?MODULE, large_message}, Now),
     case get(?MODULE) of
         {Since, _, _} when Now - Since < ?PERIOD ->
             ok;
         {Since, Before, Usual} ->
             IsBusy = reductions() - Before >= ?BUSY * (Now - Since),
-            begin_period(Now, resize(IsBusy andalso not has_large_messages(Work), Usual));
+            begin_period(Now, resize(IsBusy andalso not has_large_messages(Now), Usual));
         undefined ->
             begin_period(Now, unchanged)
     end.
@@ -51,15 +48,9 @@ resize(false, Usual) when is_integer(Usual) ->
 resize(_, Usual) ->
     Usual.
 
-%% Message bodies are freed only by a collection, so fewer collections would raise the peak of a flood of large ones.
-has_large_messages(replica) ->
-    {garbage_collection_info, Info} = process_info(self(), garbage_collection_info),
-    %% Erlang may change these keys in any release.
-    lists:any(fun(Key) -> proplists:get_value(Key, Info, 0) > ?MANY_BINARIES end,
-              [bin_vheap_block_size, bin_old_vheap_block_size]);
-%% A channel's binaries say nothing: a small body is a slice of a socket's buffer, and counts with that buffer's size.
-has_large_messages(Sample) ->
-    erlang:external_size(Sample) > ?LARGE_MESSAGE.
+has_large_messages(Now) ->
+    Last = get({?MODULE, large_message}),
+    Last =/= undefined andalso Now - Last < ?AFTER_LARGE_MESSAGE.
 
 %% A queue with a backlog needs its heap, and copying that would delay its clients.
 release() ->

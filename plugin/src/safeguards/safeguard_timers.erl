@@ -8,13 +8,14 @@
 
 %% Timers are not replicated state, so members with and without these guards agree.
 apply(Apply, Machine, Meta, Command, State) ->
+    plugin_heaps:fit(Command), % A function has only one guard.
     case Apply(Machine, Meta, Command, State) of
         {Next, Reply, Effects} -> {Next, Reply, timers(Effects)};
         Result -> Result
     end.
 
 handle_aux(Handle, Machine, RaftState, Type, Command, Aux, State) ->
-    plugin_heaps:fit(), % A function has only one guard. Ra calls this one after each batch of commands, and with each tick.
+    plugin_heaps:fit(Type), % Ra calls this with each tick.
     case Handle(Machine, RaftState, Type, Command, Aux, State) of
         {no_reply, NextAux, Next, Effects} -> {no_reply, NextAux, Next, timers(Effects)};
         Result -> Result

@@ -30,7 +30,7 @@ def repeat_until(brokers, enlarged, work):
         assert time.monotonic() < deadline, found
 
 
-def test_a_heap_is_large_only_while_its_process_is_busy(tmp_path):
+def test_a_heap_is_large_only_while_its_process_is_busy_with_small_messages(tmp_path):
     with plain_brokers(broker_image(), tmp_path, count=1, cluster=48) as brokers, brokers.channel() as quiet:
         busy = quiet.connection.channel()
         quiet.queue_declare("quiet", durable=True)
@@ -51,45 +51,32 @@ def test_a_heap_is_large_only_while_its_process_is_busy(tmp_path):
         repeat_until(brokers, "[]", trickle)
         assert int(brokers.evaluate(KIB_OF_BUSY_QUEUE)) < 363
 
+        def burst_with_a_large_message():
+            burst()
+            busy.basic_publish("", "busy", bytes(1024**2))
 
-# The minimum heap, in words, of a process that has been busy with CALL for seconds while it holds MIB of binaries.
-HEAP_WITH_BINARIES = """
-Content = rabbit_basic:build_content(rabbit_basic:properties([]), binary:copy(<<0>>, BYTES)),
-{ok, Msg} = mc_amqpl:message(rabbit_misc:r(<<"/">>, exchange, <<>>), <<"q">>, Content),
-Publish = fun() ->
-    quorum_compat:intercept({'basic.publish', 0, <<>>, <<"q">>, false, false}, Content, {<<"/">>, nobody}),
-    quorum_compat:intercept(Msg, #{protocol => amqp091, vhost => <<"/">>}, incoming, #{})
-end,
-Work = fun Loop(Until, Held) ->
-    CALL,
+        repeat_until(brokers, "['%2F_busy',channel]", burst)
+        repeat_until(brokers, "[]", burst_with_a_large_message)
+
+
+# The minimum heap, in words, of a process that has been busy for seconds with slices of a buffer of 200 MiB.
+HEAP_WITH_SLICES = """
+Work = fun Loop(Until, Buffer) ->
+    plugin_heaps:fit({message, binary:part(Buffer, 0, 1024)}),
     erlang:bump_reductions(4000),
     case erlang:monotonic_time(millisecond) < Until of
-        true -> Loop(Until, Held);
-        false -> exit({element(2, process_info(self(), min_heap_size)), Held})
+        true -> Loop(Until, Buffer);
+        false -> exit(element(2, process_info(self(), min_heap_size)))
     end
 end,
 {_, Monitor} = spawn_monitor(fun() ->
-    Held = [binary:copy(<<N>>, 1 bsl 20) || N <- lists:seq(1, MIB)],
-    Work(erlang:monotonic_time(millisecond) + 3500, Held)
+    Buffer = binary:copy(<<0:(1 bsl 23)>>, 200),
+    Work(erlang:monotonic_time(millisecond) + 3500, Buffer)
 end),
-receive {'DOWN', Monitor, _, _, {Words, _}} -> Words end.
+receive {'DOWN', Monitor, _, _, Words} -> Words end.
 """
 
 
-def heap_words(brokers, call, mib, size=0):
-    expression = HEAP_WITH_BINARIES.replace("CALL", call).replace("MIB", str(mib)).replace("BYTES", str(size))
-    return int(brokers.evaluate(expression))
-
-
-def test_a_busy_replica_with_many_large_messages_keeps_its_usual_heap(tmp_path):
+def test_a_small_message_does_not_count_with_the_socket_buffer_that_it_is_a_slice_of(tmp_path):
     with plain_brokers(broker_image(), tmp_path, count=1, cluster=48) as brokers:
-        few, many = (heap_words(brokers, "plugin_heaps:fit()", mib) for mib in (25, 200))
-
-    assert many < 32768 <= few
-
-
-def test_a_busy_channel_is_judged_by_its_messages_and_not_by_the_socket_buffers_that_they_are_slices_of(tmp_path):
-    with plain_brokers(broker_image(), tmp_path, count=1, cluster=48) as brokers:
-        small, large = (heap_words(brokers, "Publish()", 200, size) for size in (1024, 1024**2))
-
-    assert large < 32768 <= small
+        assert int(brokers.evaluate(HEAP_WITH_SLICES)) >= 32768
