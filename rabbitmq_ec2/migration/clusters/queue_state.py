@@ -66,6 +66,11 @@ class Queue:
         return bool(self._values("expires"))
 
     @property
+    def expiry_seconds(self) -> float:
+        """That time, for a queue that `expires`."""
+        return float(min(self._values("expires"))) / 1000
+
+    @property
     def forwards_expired(self) -> bool:
         """Whether its messages go on to other queues after a TTL. Without consumers, that makes it a delay queue."""
         exchanges = self._values("dead-letter-exchange")

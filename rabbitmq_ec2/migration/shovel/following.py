@@ -14,6 +14,7 @@ from rabbitmq_ec2.migration.shovel.directions import Intent, direction, unmoved_
 from rabbitmq_ec2.migration.shovel.early_publishers import EarlyPublishers
 from rabbitmq_ec2.migration.shovel.expiry import Expirations
 from rabbitmq_ec2.migration.shovel.shovels import Direction, Options, Shovel, Shovels
+from rabbitmq_ec2.migration.shovel.waiting_copies import WaitingCopies
 from rabbitmq_ec2.migration.shovel.waiting_reasons import Obstacle, Obstacles
 from rabbitmq_ec2.operations.errors import OperationError
 
@@ -46,6 +47,7 @@ class Follower:
         self._early = EarlyPublishers(migration, sides)
         self._claim = Claim(migration, sides)
         self._expirations = Expirations(migration, sides)
+        self._copies = WaitingCopies(migration, sides)
         self._stranded_since: dict[Place, float] = {}
         self._wanted_since: dict[Shovel, float] = {}
         self._once_locked: set[Place] = set()
@@ -56,6 +58,7 @@ class Follower:
         Raises Unreachable, or OperationError if another migration has taken over.
         """
         self._claim.confirm()
+        self._copies.renew(source, target)
 
         existing = self._shovels.options()
         limits = self._limits()

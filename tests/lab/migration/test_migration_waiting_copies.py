@@ -1,0 +1,63 @@
+"""A queue with `x-expires` is still on the target when its wave comes, however long that takes."""
+
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from rabbitmq_ec2.migration.clusters.view import look
+from tests.lab.migration.migrating import Migrating, declare, publish, target_broker, until
+from tests.lab.support.brokers import broker_image, plain_brokers
+
+pytestmark = pytest.mark.lab
+
+EXPIRY_SECONDS = 15
+QUEUES = {"shared": {}, "single": {"single_active_consumer": True}}
+
+
+@pytest.fixture
+def shop(tmp_path_factory, tmp_path):
+    with (
+        plain_brokers(broker_image(), tmp_path_factory.mktemp("old"), 1, plugins=(), cluster=66) as source,
+        target_broker(tmp_path_factory.mktemp("new"), cluster=67) as target,
+        Migrating(source, target, tmp_path, worker={"consumes": list(QUEUES)}) as shop,
+    ):
+        yield shop
+
+
+def consume(shop, side, received):
+    """The consumers declare nothing, so they depend on the copies and their bindings."""
+    consumers = ExitStack()
+    for queue in QUEUES:
+        consumers.enter_context(shop.consuming(side, "worker", lambda _, queue=queue: queue, received))
+    return consumers
+
+
+def test_run_keeps_the_copies_of_the_queues_in_use(shop):
+    with shop.channel(shop.source) as channel:
+        for queue, arguments in {**QUEUES, "unused": {}}.items():
+            declare(channel, queue, "orders", expires=1000 * EXPIRY_SECONDS, **arguments)
+
+    with consume(shop, shop.source, []):
+        shop.copy_topology()
+        run, output = shop.start("run", "--yes")
+
+        # A renewal must not pass for a consumer, or a shovel would take the source's messages.
+        deadline = time.monotonic() + 2 * EXPIRY_SECONDS
+        while time.monotonic() < deadline:
+            assert shop.target.api("GET", f"consumers/{shop.vhost}") == []
+            time.sleep(0.2)
+
+        copies = {name for vhost, name in look(shop.sides.target).queues if vhost == shop.vhost}
+        assert copies & {*QUEUES, "unused"} == QUEUES.keys()
+
+    received = []
+    with consume(shop, shop.target, received):
+        for side, numbers in ((shop.source, range(5)), (shop.target, range(5, 10))):
+            with shop.channel(side) as channel:
+                publish(channel, "orders", numbers)
+        until(lambda: len(received) >= 20 and run.poll() is not None, output)
+
+    assert sorted(received) == sorted([*range(10)] * 2)
+    assert run.returncode == 0
+    assert "expired" not in output()
