@@ -9,7 +9,8 @@ from rabbitmq_ec2.migration.clusters.sides import PREFIX
 
 COLUMNS = (
     "vhost,name,type,exclusive,auto_delete,arguments,policy,operator_policy,effective_policy_definition,"
-    "messages,messages_ready,message_bytes,message_bytes_ready,message_stats.ack"
+    "messages,messages_ready,message_bytes,message_bytes_ready,message_stats.ack,"
+    "message_stats.get,message_stats.get_no_ack,message_stats.get_empty"
 )
 LINK_QUEUE = "federation: "
 
@@ -34,10 +35,13 @@ class Queue:
     ready_bytes: int = 0
     total_bytes: int = 0
     acknowledged: int = 0
+    polls: int = 0
+    """Its `basic.get` requests, with or without a result."""
 
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> Queue:
         """From an item of `/api/queues` with COLUMNS."""
+        counts = item.get("message_stats") or {}
         return cls(
             vhost=item["vhost"],
             name=item["name"],
@@ -51,7 +55,8 @@ class Queue:
             ready=item.get("messages_ready", 0),
             ready_bytes=item.get("message_bytes_ready", 0),
             total_bytes=item.get("message_bytes", 0),
-            acknowledged=(item.get("message_stats") or {}).get("ack", 0),
+            acknowledged=counts.get("ack", 0),
+            polls=sum(counts.get(key, 0) for key in ("get", "get_no_ack", "get_empty")),
         )
 
     @property

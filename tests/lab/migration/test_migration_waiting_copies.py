@@ -11,8 +11,9 @@ from tests.lab.support.brokers import broker_image, plain_brokers
 
 pytestmark = pytest.mark.lab
 
-EXPIRY_SECONDS = 15
+EXPIRY_SECONDS = 20
 QUEUES = {"shared": {}, "single": {"single_active_consumer": True}}
+POLLED = {"polled": {}, "polled quorum": {"queue_type": "quorum"}}
 
 
 @pytest.fixture
@@ -35,7 +36,7 @@ def consume(shop, side, received):
 
 def test_run_keeps_the_copies_of_the_queues_in_use(shop):
     with shop.channel(shop.source) as channel:
-        for queue, arguments in {**QUEUES, "unused": {}}.items():
+        for queue, arguments in {**QUEUES, **POLLED, "abandoned": {}}.items():
             declare(channel, queue, "orders", expires=1000 * EXPIRY_SECONDS, **arguments)
 
     with consume(shop, shop.source, []):
@@ -46,10 +47,12 @@ def test_run_keeps_the_copies_of_the_queues_in_use(shop):
         deadline = time.monotonic() + 2 * EXPIRY_SECONDS
         while time.monotonic() < deadline:
             assert shop.target.api("GET", f"consumers/{shop.vhost}") == []
-            time.sleep(0.2)
+            for queue in POLLED:
+                shop.take(shop.source, queue)
+            time.sleep(0.5)
 
         copies = {name for vhost, name in look(shop.sides.target).queues if vhost == shop.vhost}
-        assert copies & {*QUEUES, "unused"} == QUEUES.keys()
+        assert copies & {*QUEUES, *POLLED, "abandoned"} == {*QUEUES, *POLLED}
 
     received = []
     with consume(shop, shop.target, received):

@@ -6,7 +6,7 @@ import pytest
 
 from rabbitmq_ec2.operations.backup.expiry import LEASES_API
 from tests.unit.migration.fake_pair import FakePair
-from tests.unit.migration.fake_side import connect, queue
+from tests.unit.migration.fake_side import connect, disconnect_all, queue
 
 EXPIRING = {"arguments": {"x-expires": 60_000}}
 RENEWAL = [("/", "q")]
@@ -24,23 +24,42 @@ def pair():
     return pair
 
 
-@pytest.mark.parametrize("user", ["a consumer", "a service that polls", "a local shovel"])
-def test_a_copy_is_renewed_while_the_source_queue_is_in_use(pair, user):
-    queues = [] if user == "a service that polls" else ["q"]
-    connect(pair.source, *queues, user="none" if user == "a local shovel" else "app")
+def renewals_after(pair, monkeypatch, seconds):
+    monkeypatch.setattr(time, "monotonic", lambda: seconds)
+    pair.follow()
+    return len(renewals(pair))
+
+
+@pytest.mark.parametrize("user", ["app", pytest.param("none", id="a local shovel")])
+def test_a_copy_is_renewed_while_the_source_queue_has_a_consumer(pair, user):
+    connect(pair.source, "q", user=user)
     pair.follow()
 
     assert renewals(pair) == [RENEWAL]
 
 
-@pytest.mark.parametrize("reason", ["abandoned", "gone from the source", "consumed on the target", "no expiry"])
+@pytest.mark.parametrize("result", ["get", "get_no_ack", "get_empty"])
+def test_a_copy_is_renewed_only_for_new_polls(pair, monkeypatch, result):
+    counts = []
+    for seconds, polls in ((0, 7), (20, 8), (40, 8)):
+        pair.source.holds(queue("q", **EXPIRING, message_stats={result: polls}))
+        counts.append(renewals_after(pair, monkeypatch, seconds))
+
+    assert counts == [0, 1, 1]
+
+
+def test_a_copy_gets_its_whole_period_after_the_last_consumer_has_left(pair, monkeypatch):
+    connect(pair.source, "q")
+    assert [renewals_after(pair, monkeypatch, seconds) for seconds in (0, 14)] == [1, 1]
+
+    disconnect_all(pair.source)
+    assert [renewals_after(pair, monkeypatch, seconds) for seconds in (15, 30, 45)] == [2, 2, 2]
+
+
+@pytest.mark.parametrize("reason", ["its service has abandoned it", "consumed on the target", "no expiry"])
 def test_no_other_copy_is_renewed(pair, reason):
-    if reason != "abandoned":
-        connect(pair.source)
-    if reason == "gone from the source":
-        pair.source.holds()
-    elif reason == "consumed on the target":
-        connect(pair.source, "q")
+    connect(pair.source, *([] if reason == "its service has abandoned it" else ["q"]))
+    if reason == "consumed on the target":
         connect(pair.target, "q")
     elif reason == "no expiry":
         pair.target.holds(queue("q"))
@@ -53,13 +72,7 @@ def test_the_shorter_of_argument_and_policy_sets_the_interval(pair, monkeypatch)
     pair.target.holds(queue("q", **EXPIRING, effective_policy_definition={"expires": 20_000}))
     connect(pair.source, "q")
 
-    counts = []
-    for now in (100, 104, 105, 109):
-        monkeypatch.setattr(time, "monotonic", lambda now=now: now)
-        pair.follow()
-        counts.append(len(renewals(pair)))
-
-    assert counts == [1, 1, 2, 2]
+    assert [renewals_after(pair, monkeypatch, seconds) for seconds in (0, 4, 5, 9)] == [1, 1, 2, 2]
 
 
 def test_a_failed_renewal_delays_no_shovel_and_is_repeated(pair):
