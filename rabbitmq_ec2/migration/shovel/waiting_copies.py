@@ -1,6 +1,7 @@
 """Keeps the target's copy of a queue from expiring while it waits for its consumers.
 
 Only a use of the source's queue renews the copy, so an abandoned queue still expires on both clusters.
+Only the sheet's queues count. Any other may belong to one instance of a service, and would fill up after it has ended.
 """
 
 import time
@@ -17,7 +18,7 @@ class WaitingCopies:
     """Each renewal is a write to the queue's log, so one stands for all uses since the previous one."""
 
     def __init__(self, migration: Migration, sides: Sides) -> None:
-        self._vhosts = migration.vhosts()
+        self._listed = set(migration.queues())
         self._target = sides.target
         self._polls: dict[Place, int] = {}
         self._used: set[Place] = set()
@@ -54,6 +55,6 @@ class WaitingCopies:
 
     def _periods(self, target: View) -> dict[Place, float]:
         """The expiring copies that nothing consumes, each with its expiry time in seconds."""
-        unconsumed = set(target.queues).difference(target.consumers, target.shoveled)
-        copies = {place: target.queues[place] for place in unconsumed if place[0] in self._vhosts}
+        unconsumed = self._listed.intersection(target.queues).difference(target.consumers, target.shoveled)
+        copies = {place: target.queues[place] for place in unconsumed}
         return {place: copy.expiry_seconds for place, copy in copies.items() if copy.expires and copy.is_movable}

@@ -18,10 +18,11 @@ POLLED = {"polled": {}, "polled quorum": {"queue_type": "quorum"}}
 
 @pytest.fixture
 def shop(tmp_path_factory, tmp_path):
+    services = {"worker": {"consumes": list(QUEUES), "wave": 1}, "job": {"consumes": [*POLLED, "abandoned"], "wave": 2}}
     with (
         plain_brokers(broker_image(), tmp_path_factory.mktemp("old"), 1, plugins=(), cluster=66) as source,
         target_broker(tmp_path_factory.mktemp("new"), cluster=67) as target,
-        Migrating(source, target, tmp_path, worker={"consumes": list(QUEUES)}) as shop,
+        Migrating(source, target, tmp_path, **services) as shop,
     ):
         yield shop
 
@@ -41,7 +42,7 @@ def test_run_keeps_the_copies_of_the_queues_in_use(shop):
 
     with consume(shop, shop.source, []):
         shop.copy_topology()
-        run, output = shop.start("run", "--yes")
+        _, output = shop.start("run", "--yes")
 
         # A renewal must not pass for a consumer, or a shovel would take the source's messages.
         deadline = time.monotonic() + 2 * EXPIRY_SECONDS
@@ -59,8 +60,7 @@ def test_run_keeps_the_copies_of_the_queues_in_use(shop):
         for side, numbers in ((shop.source, range(5)), (shop.target, range(5, 10))):
             with shop.channel(side) as channel:
                 publish(channel, "orders", numbers)
-        until(lambda: len(received) >= 20 and run.poll() is not None, output)
+        until(lambda: len(received) >= 20 and "wave 1 has arrived" in output(), output)
 
     assert sorted(received) == sorted([*range(10)] * 2)
-    assert run.returncode == 0
     assert "expired" not in output()

@@ -68,6 +68,15 @@ def test_no_other_copy_is_renewed(pair, reason):
     assert renewals(pair) == []
 
 
+def test_the_copy_of_an_unlisted_queue_expires(pair):
+    for side in (pair.source, pair.target):
+        side.holds(queue("pod-a", **EXPIRING))
+    connect(pair.source, "pod-a")
+    pair.follow()
+
+    assert renewals(pair) == []
+
+
 def test_the_shorter_of_argument_and_policy_sets_the_interval(pair, monkeypatch):
     pair.target.holds(queue("q", **EXPIRING, effective_policy_definition={"expires": 20_000}))
     connect(pair.source, "q")
