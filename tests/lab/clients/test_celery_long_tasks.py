@@ -52,16 +52,20 @@ def test_an_old_producers_countdown_that_outlasts_the_usual_timeout_cancels_no_w
     assert "Basic.cancel" not in team.log()
 
 
+HEARTBEAT = 5
+"""Seconds. A green pool notices SIGTERM after 2 s without a frame, and the broker sends two heartbeats in this time."""
+
+
 @pytest.mark.drill
 @pytest.mark.parametrize(
     ("pool", "heartbeat", "repeats"),
     [
-        ("prefork", 3, False),
-        ("gevent", 3, False),
-        ("eventlet", 3, False),
-        ("threads", 3, True),
+        ("prefork", HEARTBEAT, False),
+        ("gevent", HEARTBEAT, False),
+        ("eventlet", HEARTBEAT, False),
+        ("threads", HEARTBEAT, True),
         ("threads", 0, False),
-        ("solo", 3, True),
+        ("solo", HEARTBEAT, True),
         ("solo", 0, False),
     ],
 )
