@@ -58,6 +58,10 @@ OF_CLASSIC_QUEUES = frozenset(
 AT_ONCE = 8
 """Changes on their way. A queue with three members takes tens of milliseconds, on a busy cluster a second."""
 
+ONE_AT_A_TIME = ("limit", "policy")
+"""RabbitMQ rewrites all limits of a virtual host or user to set one, and applies all policies of a virtual host again.
+Concurrent policies can give a federated queue a second link, which outlasts its policy and its virtual host."""
+
 LIMIT_SECONDS = 30.0
 """The time limit for one change."""
 
@@ -332,7 +336,7 @@ def apply(broker: Broker, missing: Sequence[Item]) -> dict[Item, str]:
 
     with ThreadPoolExecutor(AT_ONCE) as pool:
         for kind, alike in groupby(missing, key=lambda item: item.kind):
-            if kind == "limit":  # RabbitMQ rewrites all limits of a virtual host or user to set one
+            if kind in ONE_AT_A_TIME:
                 for item in alike:
                     make(item)
             else:

@@ -71,6 +71,23 @@ def test_bindings_are_made_once_all_queues_are_there() -> None:
     assert [path.partition("/")[0] for _, path, _ in api.calls] == [*["queues"] * len(queues), "bindings"]
 
 
+def test_policies_are_set_one_at_a_time() -> None:
+    api = FakeApi(bindings=[], **{"operator-policies": []})
+    events = []
+
+    def slowly(method: str, path: str, **more: Any) -> Answer:
+        if method == "PUT":
+            events.append("begin")
+            time.sleep(0.02)
+            events.append("end")
+        return api.request(method, path, **more)
+
+    policy = {"vhost": "/", "pattern": ".*", "priority": 0, "apply-to": "exchanges", "definition": {}}
+    definitions = EMPTY | {"policies": [{**policy, "name": name} for name in "abc"]}
+    assert apply(Broker(slowly), list(items(definitions))) == {}
+    assert events == ["begin", "end"] * 3
+
+
 def test_an_object_that_the_target_refuses_stops_no_other() -> None:
     api = FakeApi()
 
