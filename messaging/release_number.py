@@ -1,4 +1,4 @@
-"""The version of both distributions: the release, and the commit's time and hash, as in 0.13.20270104093000+g1a2b3c4.
+"""The version of both distributions: the release, and the commit's time and hash, as in 0.14.20270104093000+g1a2b3c4.
 
 Tags and commit counts are missing from a shallow clone; a commit's time is not. This file is here so that the library
 builds without the rest of the repository. A build from an sdist takes the version from its PKG-INFO.
@@ -8,7 +8,7 @@ import subprocess
 from datetime import UTC, datetime
 from pathlib import Path
 
-RELEASE = "0.13"
+RELEASE = "0.14"
 
 ARCHIVED = "$Format:%ct %H$"
 """`git archive` fills this in: see .gitattributes."""

@@ -18,10 +18,11 @@ RELEASES = (
     "d5982bcf",
     "d1ea2119",
     "528d66da",
+    "6e23a86b",
 )
-"""Releases 0.1 to 0.12."""
+"""Releases 0.1 to 0.13."""
 
-DOCUMENTED = "528d66da"
+DOCUMENTED = "6e23a86b"
 """The release whose user docs are promised: a program that follows them keeps working."""
 
 FIRST = RELEASES[0]

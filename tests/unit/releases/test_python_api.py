@@ -12,22 +12,11 @@ from tests.unit.releases.source import definition, members, modules, offered
 POSITIONAL = (ParameterKind.positional_only, ParameterKind.positional_or_keyword)
 BY_KEYWORD = (ParameterKind.positional_or_keyword, ParameterKind.keyword_only)
 
-REMOVED = {
-    "Database": ("new_token",),
-    "Inbox": ("reruns",),
-    "Leases": ("holds",),
-    "Outbox": ("keep_sequences",),
-    "RelayPolicy": ("unroutable_attempts", "level_seconds"),
-    "Transaction": ("consumer", "message_id"),
-    "VersionedRecords": ("tries",),
-}
-"""Arguments and methods that no guide used. The changelog names them."""
 
-
-def call_problems(released, current, removed=()):
+def call_problems(released, current):
     """Why a call that the released function accepted would now fail, or bind its arguments differently."""
     signature = inspect.signature(current)
-    parameters = [one for one in released.parameters if one.name not in ("cls", *removed)]
+    parameters = [one for one in released.parameters if one.name != "cls"]
     positional = [one.name for one in parameters if one.kind in POSITIONAL]
     keywords = {one.name: one.name for one in parameters if one.kind in BY_KEYWORD}
     try:
@@ -53,23 +42,18 @@ def problems(release, module, name):
     released = definition(release, module, name)
     if released is None:
         return
-    removed = REMOVED.get(name, ())
     if released.is_function:
         yield from call_problems(released, current)
     if "dataclass" in released.labels:
-        fields = [
-            one.name
-            for one in members(release, module, name).values()
-            if is_positional_field(one) and one.name not in removed
-        ]
+        fields = [one.name for one in members(release, module, name).values() if is_positional_field(one)]
         if list(inspect.signature(current).parameters)[: len(fields)] != fields:
             yield f"its first fields are no longer {fields}"
     for member, was in members(release, module, name).items():
         is_private = member.startswith("_") and member != "__init__"
-        if is_private or member in removed:
+        if is_private:
             continue
         if was.is_function and hasattr(current, member):
-            yield from (f"{member}: {problem}" for problem in call_problems(was, getattr(current, member), removed))
+            yield from (f"{member}: {problem}" for problem in call_problems(was, getattr(current, member)))
         elif not hasattr(current, member) and member not in members(PROJECT, current.__module__, current.__name__):
             yield f"{member} is gone"
 
