@@ -10,6 +10,15 @@ unexport PYTHONDONTWRITEBYTECODE
 export PYTHONPATH := $(CURDIR)
 MAKEFLAGS += --no-print-directory
 
+# RABBITMQ=VERSION or RABBITMQ=PATH runs that generic Unix archive in place of Debian's package: docs/lab.md.
+# Some tests run in copies of the project, which need an absolute path. Those without a broker must not see it.
+ifneq ($(and $(filter %.tar.xz,$(RABBITMQ)),$(filter-out /% ~/%,$(firstword $(RABBITMQ)))),)
+override RABBITMQ := $(CURDIR)/$(RABBITMQ)
+MAKEOVERRIDES := $(filter-out RABBITMQ=%,$(MAKEOVERRIDES))
+endif
+export RABBITMQ
+quick-unit quick-lint lint unit docs snapshots: override RABBITMQ :=
+
 .DEFAULT_GOAL := help
 .PHONY: help setup runtime dev check deploy destroy status password test quick-lab quick-unit quick-lint test-rest test-all test-combinations test-clients test-nfs test-upgrade qualify lint unit proof lab-test plugin-test schema docs snapshots picture requirements benchmark benchmark-recovery benchmark-messaging example drill drill-changes drill-migration
 

@@ -65,7 +65,7 @@ def _used_by(file: str, text: str, others: frozenset[str]) -> set[str]:
 
 def digest(files: set[str], *words: str) -> str:
     """Covers the files' names, modes and content, and the variables that tune the tests among them, such as SEED."""
-    total, variables = hashlib.sha256(repr(words).encode()), {"DELAYED_PLUGIN"}
+    total, variables = hashlib.sha256(repr(words).encode()), {"DELAYED_PLUGIN", "RABBITMQ"}
     for name in sorted(files):
         content = Path(name).read_bytes()
         total.update(f"\0{name}\0{os.access(name, os.X_OK)}\0".encode() + content)

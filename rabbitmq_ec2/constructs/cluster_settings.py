@@ -23,6 +23,7 @@ from rabbitmq_ec2.settings.construct_refusals import NOT_SETTINGS
 from rabbitmq_ec2.settings.default_versions import AWS_VERSIONS, LAB_VERSIONS
 from rabbitmq_ec2.settings.environment import EMULATED_ACCOUNT, Environment
 from rabbitmq_ec2.settings.findings import EnvironmentErrors, Finding, Path, field_name
+from rabbitmq_ec2.settings.lab_release import apply_lab_release
 from rabbitmq_ec2.settings.load import RULES
 from rabbitmq_ec2.settings.rules.environment import emulation_is_certain
 from rabbitmq_ec2.settings.rules.existing_resources import somebody_is_allowed
@@ -117,6 +118,7 @@ class CheckedSettings:
             for missing in complete_versions(data["versions"], defaults, instance_type):
                 reader.refuse(missing.path, missing.reason, missing.remedy)
                 reader.explained.add(field_name((*missing.path[:-1], "source")))
+        apply_lab_release(data)
         return data
 
     def _accept(self, data: dict[str, Any]) -> None:

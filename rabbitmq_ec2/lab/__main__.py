@@ -32,7 +32,15 @@ from rabbitmq_ec2.terminal import Console, plain_table
 START_LIMIT = 60.0
 """Seconds the daemon may take until it answers. It needs two."""
 
-CONFIGURATION = ("DELAYED_PLUGIN", "DEBIAN_MIRROR", "DEBIAN_KEYRING", "XDG_CACHE_HOME", "HOME", "SSL_CERT_FILE")
+CONFIGURATION = (
+    "RABBITMQ",
+    "DELAYED_PLUGIN",
+    "DEBIAN_MIRROR",
+    "DEBIAN_KEYRING",
+    "XDG_CACHE_HOME",
+    "HOME",
+    "SSL_CERT_FILE",
+)
 """Variables of the caller that the daemon gets. It gets no others: they may hold credentials."""
 
 
@@ -70,12 +78,16 @@ def up(env: Env = "local") -> None:
     plugin = os.environ.get("DELAYED_PLUGIN")
     if plugin and not Path(plugin).is_file():
         raise LabError(f"DELAYED_PLUGIN={plugin}: there is no such file. It names the plugin's .ez file.")
+    recipe = recipe_of(environment)
     daemon = Process.load(paths.process("daemon"))
     if daemon and daemon.alive:
-        if (runs := _await_answer(paths, daemon)) != [paths.region, paths.endpoint_port]:
+        runs = _await_answer(paths, daemon)
+        wanted = [paths.region, paths.endpoint_port, recipe.name]
+        if runs != wanted[: len(runs)]:  # a daemon of an earlier release does not name its image
             raise LabError(
-                f"lab {env} is running with a different region or port ({', '.join(map(str, runs))}). Revert the "
-                f"change, or remove the lab: `rabbitmq-ec2 lab down --env {env}`."
+                f"lab {env} is running with a different region, port or host image ({', '.join(map(str, runs))}). "
+                "Revert the change, give RABBITMQ the value that the lab was started with, or remove the lab: "
+                f"`rabbitmq-ec2 lab down --env {env}`."
             )
         console.print(f"lab {env}: already running, AWS at {paths.endpoint}")
         return
@@ -86,7 +98,7 @@ def up(env: Env = "local") -> None:
         clean(paths)
     require_free("127.0.0.1", paths.endpoint_port, "the emulated AWS")
     mirror = None
-    if not recipe_of(environment).is_cached(paths.cache):  # the daemon would fail only during the deployment
+    if not recipe.is_cached(paths.cache):  # the daemon would fail only during the deployment
         mirror = debian_mirror()
         debian_keyring()
     _start(paths)
@@ -114,7 +126,7 @@ def _start(paths: LabPaths) -> None:
 
 
 def _await_answer(paths: LabPaths, daemon: Process) -> list[str | int]:
-    """The region and the port that it was started with."""
+    """The region, the port and the host image that it was started with."""
     deadline = time.monotonic() + START_LIMIT
     while True:
         try:

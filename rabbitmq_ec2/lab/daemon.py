@@ -62,7 +62,7 @@ class Daemon:
         self._server.start()
         volumes = self._supervisor.volumes
         handlers = {
-            "ping": lambda _: [self._paths.region, self._paths.endpoint_port],
+            "ping": lambda _: [self._paths.region, self._paths.endpoint_port, self._recipe.name],
             "status": lambda _: self._status(),
             "mail": lambda _: [asdict(mail) for mail in self._emulator.mails()],
             "alarms": lambda request: self._alarms(request["at_once"], request.get("forget")),

@@ -5,6 +5,7 @@ from pathlib import Path
 from rabbitmq_ec2.settings.checked_file import check, find
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import EnvironmentErrors, Finding, field_name
+from rabbitmq_ec2.settings.lab_release import apply_lab_release
 from rabbitmq_ec2.settings.published import PREFIX
 from rabbitmq_ec2.settings.rules.broker import BROKER_RULES
 from rabbitmq_ec2.settings.rules.environment import (
@@ -49,7 +50,10 @@ def load_environment(name: str, directory: Path = Path("environments")) -> Envir
     if name.startswith(PREFIX):
         reason = "this command needs an environment file; a RabbitMqCluster construct is deployed by its own app"
         raise EnvironmentErrors([Finding("fault", name, reason, "Change that app and use the CDK CLI there.", "--env")])
-    return check(Environment, Document.read(find(name, directory)), RULES)
+
+    document = Document.read(find(name, directory))
+    apply_lab_release(document.data)
+    return check(Environment, document, RULES)
 
 
 def warnings(environment: Environment) -> dict[str, str]:

@@ -16,15 +16,13 @@ from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import Declarations
 from rabbitmq_ec2.cluster.migration_plugins import PLUGINS
 from rabbitmq_ec2.lab.images.debian import DEBIAN, OLD_DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
 from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.operations.clients.broker import broker_at
 from rabbitmq_ec2.operations.clients.deployment import Credentials
 from tests.lab.deployed import PROJECT
-from tests.lab.support.brokers import AMQP, API, CONFIGURATION, Brokers, plain_brokers
+from tests.lab.support.brokers import AMQP, API, CONFIGURATION, Brokers, broker_image, plain_brokers
 
 HASH_EXCHANGE = "rabbitmq_consistent_hash_exchange"
 
@@ -77,7 +75,7 @@ def broker_pair(
     with ExitStack() as stack:
         pair: dict[str, Brokers] = {}
         for side, (recipe, plugins, lines) in (("source", stock if is_stock else ours), ("target", ours)):
-            image = ensure_image(cache_directory(), recipe)
+            image = broker_image(recipe)
             configuration = "\n".join([CONFIGURATION, f"cluster_name = {side}", *lines, *interval, ""])
             with patch("tests.lab.support.brokers.CONFIGURATION", configuration):
                 brokers = plain_brokers(image, directory / side, 1, plugins=plugins, cluster=cluster + len(pair))

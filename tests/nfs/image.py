@@ -7,11 +7,10 @@ from pathlib import Path
 
 import pika
 
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.mounts import unmount
 from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.lab.system import run
+from tests.lab.support.brokers import broker_image
 from tests.unit.node.world import NODE, PROJECT, cluster_of
 
 TOOLS = cache_directory() / "nfs-tools"
@@ -62,7 +61,7 @@ def kernel() -> Path:
 def build(directory: Path) -> None:
     """Write `initrd` and `root.img` there."""
     _initrd(directory)
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     root, upper, work = (directory / name for name in ("root", "upper", "work"))
     for place in (root, upper, work):
         place.mkdir()

@@ -84,6 +84,24 @@ def _check_signature(fetched: Fetched, key: SigningKey, key_file: Fetched, runne
         )
 
 
+def has_detached_signature(
+    file: Fetched, signature: Fetched, key: SigningKey, key_file: Fetched, runner: Runner
+) -> bool:
+    """Whether exactly that key, neither expired nor revoked, signed the file. Raises Refusal for a wrong key file."""
+    with tempfile.TemporaryDirectory() as scratch:
+        gpg = import_key(key, key_file, Path(scratch), runner)
+        status = Path(scratch, "status")
+        check = [*gpg, f"--status-file={status}", "--verify", str(signature.path), str(file.path)]
+        if not runner(check, limit=LIMIT_SECONDS).ok:
+            return False
+        lines = [line.split()[1:] for line in status.read_text(errors="replace").splitlines()]
+
+    # gpg also exits with 0 for an expired or revoked key, and for any other key in the key file.
+    signers = [words[-1] for words in lines if words[0] == "VALIDSIG"]
+    is_key_usable = any(words[0] == "GOODSIG" for words in lines)
+    return signers == [key.fingerprint] and is_key_usable
+
+
 def _export(key: SigningKey, key_file: Fetched, scratch: Path, runner: Runner) -> str:
     gpg = import_key(key, key_file, scratch, runner)
     return must(runner, [*gpg, "--armor", "--export", key.fingerprint], limit=LIMIT_SECONDS) + "\n"

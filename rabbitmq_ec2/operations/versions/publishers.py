@@ -10,7 +10,7 @@ from pathlib import Path
 from urllib.error import HTTPError
 
 from rabbitmq_ec2.cluster.artifacts.fetch import Fetched
-from rabbitmq_ec2.cluster.artifacts.verify import LIMIT_SECONDS, import_key, sha256, verify
+from rabbitmq_ec2.cluster.artifacts.verify import has_detached_signature, sha256, verify
 from rabbitmq_ec2.cluster.commands import run
 from rabbitmq_ec2.cluster.configuration import Artifact, SigningKey
 from rabbitmq_ec2.cluster.errors import NotYet, Refusal
@@ -70,17 +70,7 @@ def listed_checksum(url: str, versions: Versions) -> str:
 
 
 def _require_signed(file: Fetched, signature: Fetched, key: SigningKey, scratch: Path) -> None:
-    gpg = import_key(key, _download(key.url, scratch / "key"), scratch, run)
-    status = scratch / "status"
-    result = run(
-        [*gpg, f"--status-file={status}", "--verify", str(signature.path), str(file.path)], limit=LIMIT_SECONDS
-    )
-
-    # gpg also exits with 0 for an expired or revoked key, and for any other key in the key file.
-    lines = [line.split()[1:] for line in status.read_text(errors="replace").splitlines()] if result.ok else []
-    signers = [words[-1] for words in lines if words[0] == "VALIDSIG"]
-    is_key_usable = any(words[0] == "GOODSIG" for words in lines)
-    if signers != [key.fingerprint] or not is_key_usable:
+    if not has_detached_signature(file, signature, key, _download(key.url, scratch / "key"), run):
         raise OperationError(f"no valid signature of {key.name} ({key.fingerprint}) on {file.origin}", _DISTRUST)
 
 

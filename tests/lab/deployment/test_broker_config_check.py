@@ -7,11 +7,10 @@ import pytest
 from rabbitmq_ec2.cluster.commands import must, run
 from rabbitmq_ec2.cluster.errors import Refusal
 from rabbitmq_ec2.lab.images.debian import DEBIAN, OLD_DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.mounts import unmount
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.machine.paths import Paths
 from rabbitmq_ec2.node.steps.settings import check_config
+from tests.lab.support.brokers import broker_image
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -21,7 +20,7 @@ VALID = {"heartbeat": "30", "auth_oauth2.scope_prefix": "", "product.name": "a #
 @pytest.fixture(scope="module", params=[DEBIAN, OLD_DEBIAN], ids=lambda recipe: recipe.name)
 def host(request, tmp_path_factory):
     root, upper, work = map(tmp_path_factory.mktemp, ("root", "upper", "work"))
-    layers = f"lowerdir={ensure_image(cache_directory(), request.param)},upperdir={upper},workdir={work}"
+    layers = f"lowerdir={broker_image(request.param)},upperdir={upper},workdir={work}"
     must(run, ["mount", "-t", "overlay", "overlay", "-o", layers, str(root)], limit=30)
 
     def inside(command, *, limit):

@@ -8,11 +8,8 @@ import time
 import pytest
 
 from rabbitmq_ec2.drills.clients import Endpoint, ledger_of, read_backlog
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.loadtest.accounts import account
-from tests.lab.support.brokers import AMQP, plain_brokers
+from tests.lab.support.brokers import AMQP, broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -20,7 +17,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.drill]
 def test_lost_messages_are_counted_and_those_of_an_unreadable_queue_are_kept_apart(tmp_path, monkeypatch):
     names, addresses = ["a-classic", "a-stream"], tmp_path / "addresses"
     addresses.write_text('{"node": "127.0.0.1"}')
-    with plain_brokers(ensure_image(cache_directory(), DEBIAN), tmp_path, 1, plugins=(), cluster=46) as brokers:
+    with plain_brokers(broker_image(), tmp_path, 1, plugins=(), cluster=46) as brokers:
         where = {"addresses": str(addresses), "port": brokers.port(AMQP), "username": "guest", "password": "guest"}
         classic, stream = (ledger_of(name, tmp_path) for name in names)
         command = [sys.executable, "-m", "rabbitmq_ec2.drills.clients"]

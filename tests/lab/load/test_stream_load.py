@@ -6,16 +6,13 @@ from itertools import islice
 
 import pytest
 
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.loadtest.accounts import account
 from rabbitmq_ec2.loadtest.fast_amqp import Address
 from rabbitmq_ec2.loadtest.load import drive
 from rabbitmq_ec2.loadtest.plan import Plan
 from rabbitmq_ec2.loadtest.stream_clients import members
 from rabbitmq_ec2.loadtest.streams import streams_at
-from tests.lab.support.brokers import STREAM, plain_brokers
+from tests.lab.support.brokers import STREAM, broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -26,7 +23,7 @@ PLAN = Plan(
 
 
 def test_every_message_is_accounted_for_through_the_loss_of_a_leader(tmp_path):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path, 3, plugins=("rabbitmq_stream",), cluster=12) as brokers:
         first = Address("127.0.0.1", brokers.port(STREAM), "guest", "guest")
         with streams_at(first, PLAN, 1 << 30, print) as made:

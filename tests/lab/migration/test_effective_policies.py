@@ -10,10 +10,8 @@ from typer.testing import CliRunner
 
 from rabbitmq_ec2.cli import app
 from rabbitmq_ec2.lab.images.debian import DEBIAN, OLD_DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from tests.lab.migration_rehearsal import side_of
-from tests.lab.support.brokers import plain_brokers, quoted
+from tests.lab.support.brokers import broker_image, plain_brokers, quoted
 from tests.unit.operations import policy_oracle as oracle
 from tests.unit.operations.test_effective_policies import our_cluster
 
@@ -53,7 +51,7 @@ def assert_the_oracle_is_right(broker):
 
 
 def test_the_target_accepts_the_policies_and_applies_them_as_predicted(tmp_path):
-    old, new = (ensure_image(cache_directory(), recipe) for recipe in (OLD_DEBIAN, DEBIAN))
+    old, new = (broker_image(recipe) for recipe in (OLD_DEBIAN, DEBIAN))
     export = oracle.random_export(Random(1), "4.0.5", VHOSTS)
     with (
         plain_brokers(old, tmp_path / "old", 1, plugins=(), cluster=1) as source,

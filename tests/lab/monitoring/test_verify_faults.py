@@ -8,9 +8,6 @@ from botocore.exceptions import ClientError
 
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import Declarations
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
 from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.operations.clients.broker import broker_at
@@ -19,7 +16,7 @@ from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.verify.command import CHECKS, Check, run
 from rabbitmq_ec2.operations.verify.sandbox import TAG, Sandbox
 from rabbitmq_ec2.settings.load import load_environment
-from tests.lab.support.brokers import AMQP, API, plain_brokers
+from tests.lab.support.brokers import AMQP, API, broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -29,7 +26,7 @@ BROKER_CHECKS = [check for check in CHECKS if check.name not in ("tls", "protoco
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=1, cluster=9) as started:
         yield started
 

@@ -6,12 +6,9 @@ from operator import itemgetter
 import pytest
 import requests
 
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.leaders import SPREAD_LEADERS, TRANSFER_LEADERS
 from tests.lab.queues.test_queue_semantics import eventually
-from tests.lab.support.brokers import API, plain_brokers
+from tests.lab.support.brokers import API, broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -54,7 +51,7 @@ try maps:get(state, ra:key_metrics({{'%2F_hanging', node()}})) after lists:forea
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=3, cluster=5) as brokers:
         yield brokers
 

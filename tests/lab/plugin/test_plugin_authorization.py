@@ -11,11 +11,8 @@ import pika
 import pytest
 from pika.exceptions import ChannelClosedByBroker
 
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
-from tests.lab.support.brokers import AMQP, plain_brokers
+from tests.lab.support.brokers import AMQP, broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("authorization")]
 
@@ -43,7 +40,7 @@ def token(seconds):
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     """The user `limited` has rights on names that begin with `own`."""
-    image, plugins = ensure_image(cache_directory(), DEBIAN), (NAME, "rabbitmq_auth_backend_oauth2")
+    image, plugins = broker_image(), (NAME, "rabbitmq_auth_backend_oauth2")
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=1, cluster=20, plugins=plugins) as broker:
         broker.evaluate(OAUTH.replace("KEY", encoded(SIGNING_KEY)))
         broker.api("PUT", "users/limited", {"password": "limited", "tags": ""})

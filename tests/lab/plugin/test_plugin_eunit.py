@@ -5,12 +5,12 @@ import subprocess
 
 import pytest
 
-from rabbitmq_ec2.lab.images.debian import DEBIAN
 from rabbitmq_ec2.lab.images.image import INSIDE, ImageBuild, Recipe, ensure_image
 from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.lab.system import clean_environment, run
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab.deployed import PROJECT
+from tests.lab.support.brokers import broker_image
 
 pytestmark = pytest.mark.lab
 
@@ -27,7 +27,7 @@ ERLANG = Recipe("eunit", {"suite": SUITE, "packages": PACKAGES}, make)
 
 def run_script(tmp_path, name, *arguments):
     """Returns the output of a script in plugin/test, which must succeed."""
-    [plugins] = ensure_image(cache_directory(), DEBIAN).glob("usr/lib/rabbitmq/lib/*/plugins")
+    [plugins] = broker_image().glob("usr/lib/rabbitmq/lib/*/plugins")
     for headers in plugins.glob("*/include"):
         shutil.copytree(headers, tmp_path / headers.relative_to(plugins.parent))
     shutil.copytree(PROJECT / "plugin", tmp_path / "plugin")

@@ -9,10 +9,7 @@ import pytest
 from pika.exceptions import ChannelClosedByBroker
 
 from rabbitmq_ec2.cluster.errors import Refusal
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
-from tests.lab.support.brokers import build_plugin, plain_brokers
+from tests.lab.support.brokers import broker_image, build_plugin, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -56,7 +53,7 @@ Before = Others(),
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=3, cluster=4) as brokers:
         await_parts(brokers, 3, ALL_ON)
         yield brokers

@@ -3,11 +3,8 @@
 import pika
 import pytest
 
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
-from tests.lab.support.brokers import plain_brokers
+from tests.lab.support.brokers import broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -52,7 +49,7 @@ DEAD_LETTER_WORKERS = "[Worker || {_, Worker, _, _} <- supervisor:which_children
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=3, cluster=21) as brokers:
         yield brokers
 
@@ -184,7 +181,7 @@ def test_a_timeout_of_never_survives_the_loss_of_the_consumers_node(brokers):
 @pytest.mark.expects_crash(process="rabbit_mqtt_retainer", reason="killed", loops=True)
 @pytest.mark.expects_crash(process="rabbit_mqtt_sup|tcp_listener|ranch_|application_master", reason="killed")
 def test_one_virtual_hosts_retained_messages_cannot_end_mqtt_and_a_stopped_plugin_returns(tmp_path):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path, count=1, cluster=22, plugins=[NAME, "rabbitmq_mqtt"]) as broker:
         await_true(broker, "rabbit:is_booted()")
         shared = "{whereis(rabbit_mqtt_sup), whereis(rabbit_mqtt_retainer_sup)}."
@@ -199,7 +196,7 @@ def test_one_virtual_hosts_retained_messages_cannot_end_mqtt_and_a_stopped_plugi
 
 
 def test_a_virtual_host_can_be_deleted_on_a_node_that_has_no_retained_messages_for_it(tmp_path):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path, count=1, cluster=22, plugins=[NAME, "rabbitmq_mqtt"]) as broker:
         handles = "lists:member(rabbit_mqtt_internal_event_handler, gen_event:which_handlers(rabbit_event))"
         await_true(broker, handles)
@@ -213,7 +210,7 @@ def test_a_virtual_host_can_be_deleted_on_a_node_that_has_no_retained_messages_f
 @pytest.mark.expects_crash(process="%2F_payments", reason="erlang.start_timer", loops=True)
 @pytest.mark.expects_crash(process="ra_server_sup", reason="reason: shutdown")
 def test_a_queue_that_crashed_without_the_safeguards_returns_with_its_messages(tmp_path):
-    with plain_brokers(ensure_image(cache_directory(), DEBIAN), tmp_path, count=1, cluster=22) as broker:
+    with plain_brokers(broker_image(), tmp_path, count=1, cluster=22) as broker:
 
         def restart(parts_off):
             broker.parts_off = parts_off

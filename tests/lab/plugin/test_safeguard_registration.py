@@ -2,10 +2,7 @@
 
 import pytest
 
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
-from tests.lab.support.brokers import plain_brokers
+from tests.lab.support.brokers import broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -13,7 +10,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.drill]
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_new_queue_keeps_its_confirmed_messages_when_all_brokers_are_killed(tmp_path, count):
     numbers = range(1, count + 1)
-    with plain_brokers(ensure_image(cache_directory(), DEBIAN), tmp_path, count=count, cluster=23) as brokers:
+    with plain_brokers(broker_image(), tmp_path, count=count, cluster=23) as brokers:
         with brokers.channel() as channel:
             channel.queue_declare("payments", durable=True)
             channel.basic_publish("", "payments", b"confirmed")

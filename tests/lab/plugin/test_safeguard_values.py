@@ -7,12 +7,9 @@ from decimal import Decimal
 import pika
 import pytest
 
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from tests.lab.delayed_messages.test_delayed_amqp10 import client
 from tests.lab.deployed import PROJECT
-from tests.lab.support.brokers import plain_brokers
+from tests.lab.support.brokers import broker_image, plain_brokers
 
 pytestmark = pytest.mark.lab
 
@@ -37,7 +34,7 @@ Result = Outcome(Returned)
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=1, cluster=20) as broker:
         broker.load("rabbitmq_amqp_client")
         yield broker

@@ -105,7 +105,7 @@ class Site:
             file.unlink()
         authority.cert_pem.write_to_path(trust := str(directory / "ca.pem"))
         # MAKEFLAGS has the caller's ENV, which would override this one in the tests' own `make deploy`.
-        unwanted = ("MAKE", "MFLAGS", "AWS_", "PYTEST_", "BROKER_IMAGE")
+        unwanted = ("MAKE", "MFLAGS", "AWS_", "PYTEST_", "BROKER_IMAGE", "RABBITMQ")
         self.variables = {name: value for name, value in os.environ.items() if not name.startswith(unwanted)}
         self.variables |= {"ENV": LAB, "PYTHONPATH": str(self.project), "no_proxy": "*"}
         self.variables |= {"SSL_CERT_FILE": trust, "REQUESTS_CA_BUNDLE": trust}

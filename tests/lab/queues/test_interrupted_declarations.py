@@ -4,10 +4,7 @@ import time
 
 import pytest
 
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
-from tests.lab.support.brokers import plain_brokers
+from tests.lab.support.brokers import broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -45,7 +42,7 @@ def states(brokers, name):
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=3, cluster=6) as brokers:
         with brokers.channel() as channel:
             for name in QUEUES:

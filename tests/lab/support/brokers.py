@@ -25,7 +25,9 @@ from pika.adapters.blocking_connection import BlockingChannel
 
 from rabbitmq_ec2.cluster.commands import Result
 from rabbitmq_ec2.cluster.commands import run as run_program
+from rabbitmq_ec2.cluster.rabbitmq_versions import numbers
 from rabbitmq_ec2.lab.images.debian import DEBIAN
+from rabbitmq_ec2.lab.images.generic_unix import recipe_with
 from rabbitmq_ec2.lab.images.image import Recipe, ensure_image
 from rabbitmq_ec2.lab.mounts import unmount
 from rabbitmq_ec2.lab.network import in_namespace
@@ -33,6 +35,7 @@ from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.lab.system import clean_environment, run
 from rabbitmq_ec2.node.packages.compile_plugin import NAME, build
 from rabbitmq_ec2.node.steps.rabbitmq_files import with_parts_off
+from rabbitmq_ec2.settings.lab_release import lab_release
 from tests.lab.broker_logs import BROKER_LOGS
 from tests.lab.deployed import PROJECT
 
@@ -202,19 +205,26 @@ class Brokers:
 
 
 def broker_image(recipe: Recipe = DEBIAN) -> Path:
-    """The recipe's image, unless `make qualify` names one with the release files that it tests."""
-    return Path(os.environ.get("BROKER_IMAGE") or ensure_image(cache_directory(), recipe))
+    """The recipe's image. The default gives way to the release files of `make qualify`, and then to RABBITMQ."""
+    if recipe is DEBIAN:
+        if qualified := os.environ.get("BROKER_IMAGE"):
+            return Path(qualified)
+        if release := lab_release():
+            recipe = recipe_with(release)
+    return ensure_image(cache_directory(), recipe)
+
+
+def broker_version() -> tuple[int, ...]:
+    """Of the RabbitMQ in `broker_image()`, such as (4, 4, 2)."""
+    [server] = broker_image().glob("usr/lib/rabbitmq/lib/rabbitmq_server-*")
+    return numbers(server.name.removeprefix("rabbitmq_server-"))
 
 
 @contextmanager
 def plain_brokers(
     image: Path, directory: Path, count: int, *, plugins: Sequence[str] = (NAME,), cluster: int = 0, namespace: str = ""
 ) -> Iterator[Brokers]:
-    """Brokers until the context ends; nothing of them is left. By default with the delayed-message exchange.
-
-    `make qualify` replaces `image`, so that none of its tests can pass on other versions than those in its verdict.
-    """
-    image = Path(os.environ.get("BROKER_IMAGE") or image)
+    """Brokers until the context ends; nothing of them is left. By default with the delayed-message exchange."""
     root, upper, work = (directory / name for name in ("root", "upper", "work"))
     for place in (root, upper, work):
         place.mkdir(parents=True)

@@ -10,6 +10,7 @@ import yaml
 
 from rabbitmq_ec2.lab.paths import LabPaths
 from rabbitmq_ec2.operations.clients.aws import process_environment
+from rabbitmq_ec2.settings.lab_release import apply_lab_release
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab.deployed import PROJECT, Lab, copy_project, wait_until_ready
 from tests.lab.observers import Publisher, Serving
@@ -24,6 +25,7 @@ class Checkouts:
         self.old = check_out(commit, directory / "old") if commit else self.new
         self.settings = yaml.safe_load((self.old / "environments/local.yaml").read_text())
         self.settings |= {"name": name, "cluster_name": f"rabbitmq-{name}", "aws_endpoint": f"http://localhost:{port}"}
+        apply_lab_release(self.settings)  # an earlier release does not read the variable
         self.settings["protection"]["retain_data"] = bool(commit)
         self.save(self.old)
         self.save(self.new)

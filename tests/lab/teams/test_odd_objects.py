@@ -18,7 +18,7 @@ from rabbitmq_ec2.cli import app
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import Declarations, VirtualHost
 from rabbitmq_ec2.cluster.health import CatchUp, crashed_queues, incomplete_queues, short_of_members
-from rabbitmq_ec2.lab.images.debian import DEBIAN, OLD_DEBIAN
+from rabbitmq_ec2.lab.images.debian import OLD_DEBIAN
 from rabbitmq_ec2.lab.images.image import ensure_image
 from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
@@ -31,7 +31,7 @@ from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
 from rabbitmq_ec2.operations.status.unlistable import unlistable_warnings
 from tests.lab.migration_rehearsal import side_of
 from tests.lab.odd_objects import LATIN_1, UNLISTABLE, Field, OddObjects, sized, typed_fields
-from tests.lab.support.brokers import AMQP, API, plain_brokers
+from tests.lab.support.brokers import AMQP, API, broker_image, plain_brokers
 from tests.lab.test_rotation import until
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.expects_crash(*UNLISTABLE)]
@@ -55,7 +55,7 @@ TEAM = VirtualHost(
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with plain_brokers(ensure_image(cache_directory(), DEBIAN), tmp_path_factory.mktemp("new"), 3, cluster=7) as found:
+    with plain_brokers(broker_image(), tmp_path_factory.mktemp("new"), 3, cluster=7) as found:
         yield found
 
 

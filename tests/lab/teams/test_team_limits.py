@@ -11,9 +11,6 @@ from messaging.pika_publisher import PikaPublisher
 from messaging.publishing import Fate, Outgoing
 from rabbitmq_ec2.cluster.backup.definitions import export
 from rabbitmq_ec2.cluster.limits import OF_PLUGIN
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.migration.draft_teams.validation import as_environment
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
 from rabbitmq_ec2.node.reconcile.run import Run
@@ -23,7 +20,7 @@ from rabbitmq_ec2.operations.backup.transfer import restore_definitions
 from rabbitmq_ec2.operations.status.teams import team_status
 from rabbitmq_ec2.settings.live_settings import declarations
 from tests.lab.queues.test_queue_semantics import declare, depth, eventually, management, send, warnings_for
-from tests.lab.support.brokers import AMQP, plain_brokers
+from tests.lab.support.brokers import AMQP, broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("team limits")]
 
@@ -48,7 +45,7 @@ PUBLISH_AMQP10 = """
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
-    image = ensure_image(cache_directory(), DEBIAN)
+    image = broker_image()
     with plain_brokers(image, tmp_path_factory.mktemp("brokers"), count=2, cluster=10) as found:
         yield found
 
@@ -407,7 +404,7 @@ def test_a_stream_that_outgrew_its_limit_before_the_upgrade_keeps_its_data_until
         broker.start(1)
         broker.wait()
 
-    with plain_brokers(ensure_image(cache_directory(), DEBIAN), tmp_path, count=1, cluster=11) as broker:
+    with plain_brokers(broker_image(), tmp_path, count=1, cluster=11) as broker:
         deploy(broker, "old")
         restart("compatibility")
         with broker.channel(vhost="old") as channel:

@@ -11,9 +11,6 @@ from unittest import mock
 from rabbitmq_ec2.cluster import protocols
 from rabbitmq_ec2.cluster.backup import archive
 from rabbitmq_ec2.cluster.errors import Unreachable
-from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ensure_image
-from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
 from tests.lab.deployed import PROJECT
 from tests.lab.plugin.values.amqp import Amqp091, Amqp10
@@ -21,6 +18,7 @@ from tests.lab.plugin.values.outcomes import BrokenError, RefusedError
 from tests.lab.plugin.values.protocols import Definitions, Http, Mqtt5, Stomp12, Streams
 from tests.lab.queues.test_queue_semantics import management
 from tests.lab.support import brokers as plain
+from tests.lab.support.brokers import broker_image
 from tests.lab.teams.test_team_limits import deploy
 
 MQTT, STOMP = 15650, 15660
@@ -35,7 +33,7 @@ def broker_with_all_protocols(directory, cluster):
         f"mqtt.listeners.tcp.1 = 127.0.0.1:{MQTT + offset}\nstomp.listeners.tcp.1 = 127.0.0.1:{STOMP + offset}\n"
     )
     configuration = plain.CONFIGURATION + listeners + (PROJECT / "userdata/rabbitmq/mqtt.conf").read_text()
-    image, plugins = ensure_image(cache_directory(), DEBIAN), [NAME, *(one.plugin for one in protocols.OPTIONAL)]
+    image, plugins = broker_image(), [NAME, *(one.plugin for one in protocols.OPTIONAL)]
     with (
         mock.patch.object(plain, "CONFIGURATION", configuration),
         plain.plain_brokers(image, directory, 1, plugins=plugins, cluster=cluster) as broker,
