@@ -10,26 +10,19 @@ from typing import NamedTuple
 
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.health import crashed_queues, named
-from rabbitmq_ec2.cluster.rabbitmq_versions import numbers, series
+from rabbitmq_ec2.cluster.rabbitmq_versions import (
+    ERLANG_27_TO_28_FROM,
+    PREDECESSORS,
+    QUEUE_MACHINES,
+    dotted,
+    numbers,
+    series,
+)
 
 PROGRAMS = ("rabbitmq", "erlang")
 
 READINESS_ITEM = "upgrade-check"
 """Item of the node table: a deployment writes `request`, and a node adds `blockers`."""
-
-PREDECESSORS: Mapping[tuple[int, ...], Sequence[tuple[int, ...]]] = {
-    (4, 1): [(4, 0)],
-    (4, 2): [(4, 0), (4, 1)],
-    (4, 3): [(4, 2)],
-}
-"""The series whose clusters each series can join (https://www.rabbitmq.com/docs/upgrade). A series that is not listed
-can join only the one before it."""
-
-QUEUE_MACHINES: Mapping[tuple[int, ...], int] = {(4, 1): 7, (4, 2): 7, (4, 3): 8}
-"""Version of the state machine that a series' quorum queues run on once all nodes have it (`rabbit_fifo:version/0`)."""
-
-ERLANG_27_TO_28_FROM = (4, 3, 7)
-"""The first RabbitMQ whose Khepri supports that rolling Erlang upgrade, according to the 4.4.0 release notes."""
 
 FLAGS_REMEDY = (
     "Run `rabbitmqctl enable_feature_flag all` on a node. If khepri_db is listed, first let the archived "
@@ -63,7 +56,7 @@ def version_blockers(
                 f"Set versions.rabbitmq.version to {before} or later.",
             )
         elif new != old and old not in (known := PREDECESSORS.get(new, [(new[0], new[1] - 1)])):
-            allowed = " or ".join(".".join(map(str, one)) for one in known)
+            allowed = " or ".join(dotted(one) for one in known)
             yield Blocker(
                 f"RabbitMQ {before} runs, and nodes of {server} can join a cluster of {allowed} only",
                 f"Deploy the latest release of {allowed} first, or migrate to a new cluster: docs/upgrades.md.",

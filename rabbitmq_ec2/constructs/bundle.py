@@ -13,10 +13,9 @@ from pathlib import Path, PurePosixPath
 from aws_cdk import region_info
 
 from rabbitmq_ec2.cluster.configuration import Cluster
-from rabbitmq_ec2.cluster.rabbitmq_versions import series
+from rabbitmq_ec2.cluster.rabbitmq_versions import TESTED_SERIES, series
 from rabbitmq_ec2.installation import ROOT, shipped
 from rabbitmq_ec2.settings.environment import Environment
-from rabbitmq_ec2.settings.rules.versions import DELAYED_EXCHANGE_TRIED
 
 SOURCES = {
     "boot.sh": "userdata/boot.sh",
@@ -86,7 +85,7 @@ def archive(members: Mapping[str, bytes]) -> bytes:
 def describe(environment: Environment) -> Cluster:
     """What every node of one cluster has in common: `cluster.json`. It holds no secret and no token."""
     amqp, plugin = environment.access.amqp, environment.versions.delayed_plugin
-    is_tested = series(environment.versions.rabbitmq.version) in DELAYED_EXCHANGE_TRIED
+    is_tested = series(environment.versions.rabbitmq.version) in TESTED_SERIES
     return Cluster(
         name=environment.cluster_name,
         nodes=environment.nodes,

@@ -4,16 +4,7 @@ import re
 from collections.abc import Iterable
 from datetime import date, timedelta
 
-from rabbitmq_ec2.cluster.rabbitmq_versions import series
-from rabbitmq_ec2.settings.rules.versions import DELAYED_EXCHANGE_TRIED
-
-SUPPORT_ENDS: dict[tuple[int, ...], date] = {
-    (4, 0): date(2025, 4, 15),
-    (4, 2): date(2026, 7, 31),
-    (4, 3): date(2027, 1, 31),
-    (4, 4): date(2027, 7, 31),
-}
-"""The last day of community support: https://www.rabbitmq.com/release-information, as of 2026-11-23."""
+from rabbitmq_ec2.cluster.rabbitmq_versions import SUPPORT_ENDS, TESTED_SERIES, series
 
 NOTICE = timedelta(days=60)
 
@@ -37,7 +28,7 @@ def support_warnings(versions: Iterable[str], today: date) -> list[str]:
 
 
 def _remedy(ending: tuple[int, ...]) -> str:
-    newest = max(DELAYED_EXCHANGE_TRIED)
+    newest = max(TESTED_SERIES)
     if ending < newest:
         return f"Follow the upgrade path to {newest[0]}.{newest[1]}: docs/upgrades.md#rabbitmq"
 

@@ -7,9 +7,8 @@ import time
 
 import pytest
 
-from rabbitmq_ec2.cluster.rabbitmq_versions import series
+from rabbitmq_ec2.cluster.rabbitmq_versions import TESTED_SERIES, series
 from rabbitmq_ec2.operations.verify.command import CHECKS
-from rabbitmq_ec2.settings.rules.versions import DELAYED_EXCHANGE_TRIED
 from tests.lab.deployed import PROJECT, wait_until_ready
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
@@ -32,7 +31,7 @@ def test_a_healthy_cluster_passes_and_nothing_is_left(lab):
     assert process.returncode == 0, subjects
     assert list(subjects) == [*(check.name for check in CHECKS), "cleanup"]
     assert "the AMQP certificate is valid; not encrypted: " in subjects.pop("tls")[0]["what"]
-    if series(lab.environment.versions.rabbitmq.version) not in DELAYED_EXCHANGE_TRIED:  # in `make qualify`
+    if series(lab.environment.versions.rabbitmq.version) not in TESTED_SERIES:  # in `make qualify`
         assert [note["what"].partition(" on ")[0] for note in subjects.pop("plugin")] == ["off: failover"]
     assert not any(subjects.values())
     assert leftovers(lab) == []

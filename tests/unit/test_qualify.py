@@ -117,7 +117,7 @@ def test_the_lines_for_the_environment_file_have_the_publishers_checksum_and_the
     current, candidate = releases.choose("production", {"rabbitmq": "4.4.1", "consul": "2.1.1"}, tmp_path)
     lines = releases.changes(current, releases.fetch(candidate, tmp_path / "downloads", print))
     assert yaml.safe_load("\n".join(lines))["versions"] == {
-        "rabbitmq": {"version": "4.4.1", "allow_untested_series": "4.4"},
+        "rabbitmq": {"version": "4.4.1"},
         "consul": {"version": "2.1.1", "sha256": digest},
     }
 

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from rabbitmq_ec2.cluster.rabbitmq_versions import FIRST_WITHOUT_MNESIA, numbers, series
+from rabbitmq_ec2.cluster.rabbitmq_versions import ERLANG_RANGES, FIRST_WITHOUT_MNESIA, TESTED_SERIES, numbers, series
 from rabbitmq_ec2.settings.default_versions import AWS_VERSIONS, CHECKSUMS
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import Violation
@@ -11,21 +11,7 @@ from rabbitmq_ec2.settings.versions import DISTRIBUTION, HASHICORP, checksums_ur
 
 _DISCOVERY_FLOOR = (3, 13, 1)  # rabbitmq-server 10760 and 11045: with 3.13.0, discovery leaves nodes standalone
 _SERVER_FLOOR = (4, 0, 0)
-DELAYED_EXCHANGE_TRIED = ((4, 3),)  # what the next series takes: docs/upgrades.md
 _CONSUL_FLOOR = (1, 8, 7)  # the oldest release that this project was run with
-
-# First server release of each span: least and last Erlang/OTP series. From https://www.rabbitmq.com/docs/which-erlang,
-# rabbitmq-website pull request 2576 (4.2.9 was the first 4.2 that does not start on Erlang 26) and the notes of 4.4.0.
-# 4.2 to 4.3.5 accept Erlang 28 for new clusters. It is left out: one on Khepri cannot be brought there node by node.
-_ERLANG: tuple[tuple[tuple[int, ...], tuple[int, ...], tuple[int, ...]], ...] = (
-    ((4, 3, 7), (27, 0), (29,)),
-    ((4, 3, 6), (27, 0), (28,)),
-    ((4, 3, 3), (27, 0), (27,)),
-    ((4, 3, 0), (26, 2), (27,)),
-    ((4, 2, 9), (27, 0), (27,)),
-    ((4, 0, 4), (26, 2), (27,)),
-    ((4, 0, 0), (26, 2), (26,)),
-)
 
 # Releases that can hang on Erlang 28, each with the one whose notes list the fix (rabbitmq-server 17914).
 _BOOT_HANG_FIXED_IN = {"4.3.6": "4.3.8", "4.3.7": "4.3.8", "4.4.0": "4.4.1"}
@@ -70,7 +56,7 @@ def delayed_exchange_fits_the_server(environment: Environment) -> Iterator[Viola
             f"RabbitMQ {server} has no Mnesia, in which the archived plugin keeps its messages: it does not load",
             "Remove these lines: the nodes build the project's own delayed-message exchange.",
         )
-    elif series(server) not in DELAYED_EXCHANGE_TRIED:
+    elif series(server) not in TESTED_SERIES:
         untested = server.rpartition(".")[0]
         if environment.versions.rabbitmq.allow_untested_series != untested:
             yield Violation(
@@ -84,7 +70,7 @@ def delayed_exchange_fits_the_server(environment: Environment) -> Iterator[Viola
 def failover_is_off_only_by_choice(environment: Environment) -> Iterator[Violation]:
     """A warning for an untested series, on which the plugin's failover part is off by default."""
     server = environment.versions.rabbitmq.version
-    is_untested = environment.versions.delayed_plugin is None and series(server) not in DELAYED_EXCHANGE_TRIED
+    is_untested = environment.versions.delayed_plugin is None and series(server) not in TESTED_SERIES
     if is_untested and environment.broker.plugin_parts.failover is None:
         yield Violation(
             ("versions", "rabbitmq", "allow_untested_series"),
@@ -112,9 +98,9 @@ def erlang_fits_the_server(environment: Environment) -> Iterator[Violation]:
     server, erlang = environment.versions.rabbitmq.version, numbers(environment.versions.erlang.version)
     if numbers(server) < _SERVER_FLOOR or environment.is_emulated:
         return  # refused already; or the emulated AWS's Debian, which builds its RabbitMQ for its own Erlang
-    least, last = next((least, last) for first, least, last in _ERLANG if numbers(server) >= first)
-    if erlang < least or erlang[:1] > last:
-        span = f"{least[0]}.{least[1]} to {last[0]}.x"
+    least, last = next((least, last) for first, least, last in ERLANG_RANGES if numbers(server) >= first)
+    if erlang < least or erlang[0] > last:
+        span = f"{least[0]}.{least[1]} to {last}.x"
         yield Violation(
             ("versions", "erlang", "version"),
             f"RabbitMQ {server} runs on Erlang {span}"

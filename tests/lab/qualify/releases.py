@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from rabbitmq_ec2.cluster.artifacts.verify import sha256
-from rabbitmq_ec2.cluster.rabbitmq_versions import FIRST_WITHOUT_MNESIA, series
+from rabbitmq_ec2.cluster.rabbitmq_versions import FIRST_WITHOUT_MNESIA, TESTED_SERIES, series
 from rabbitmq_ec2.cluster.upgrade import version_blockers
 from rabbitmq_ec2.custom_resources.artifact_mirror import download
 from rabbitmq_ec2.custom_resources.protocol import RejectedError
@@ -17,7 +17,6 @@ from rabbitmq_ec2.operations.versions.publishers import listed_checksum
 from rabbitmq_ec2.settings.checked_file import check, find
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.load import RULES, load_environment
-from rabbitmq_ec2.settings.rules.versions import DELAYED_EXCHANGE_TRIED
 from rabbitmq_ec2.settings.versions import DISTRIBUTION, HASHICORP, Versions
 from rabbitmq_ec2.settings.yaml_document import Document
 
@@ -61,7 +60,7 @@ def choose(name: str, wanted: Mapping[str, str], directory: Path) -> tuple[Versi
             what = f"RabbitMQ {server['version']} cannot be qualified, because the tests need this project's plugin"
             raise OperationError(what, "Set RABBITMQ to a release of 4.3 or later.", ExitCode.BAD_INPUT)
         profile.pop("delayed_plugin", None)
-        if series(f"{major}.{minor}") not in DELAYED_EXCHANGE_TRIED:
+        if series(f"{major}.{minor}") not in TESTED_SERIES:
             server["allow_untested_series"] = f"{major}.{minor}"
     candidate = check(Environment, document, RULES).versions
 

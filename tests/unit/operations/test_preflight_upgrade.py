@@ -10,7 +10,6 @@ from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.operations.clients.broker import broker_at
 from rabbitmq_ec2.operations.clients.deployment import Credentials
 from rabbitmq_ec2.operations.preflight import run, upgrade
-from rabbitmq_ec2.settings.rules import versions as rules
 from tests.unit.node.fakes import Loopback
 from tests.unit.operations.preflight_world import World
 
@@ -24,7 +23,6 @@ class Running:
 
     def __init__(self, world: World) -> None:
         self.world, self.api = world, Loopback()
-        world.monkeypatch.setattr(rules, "DELAYED_EXCHANGE_TRIED", ((4, 3), (4, 4)))
         key: Any = {"AttributeName": "id", "KeyType": "HASH"}
         attribute: Any = {"AttributeName": "id", "AttributeType": "S"}
         world.aws.dynamodb.create_table(

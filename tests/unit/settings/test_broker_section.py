@@ -106,5 +106,5 @@ def test_nodes_are_told_which_parts_are_off(tmp_path):
     assert refused.field == "broker.plugin_parts.backup"
     changes |= {"backup": {"messages": False}}
     assert describe(load(tmp_path, "production", changes)).plugin_parts_off == ["backup"]
-    changes |= {"versions.rabbitmq.version": "4.4.1", "versions.rabbitmq.allow_untested_series": "4.4"}
+    changes |= {"versions.rabbitmq.version": "4.5.1", "versions.rabbitmq.allow_untested_series": "4.5"}
     assert describe(load(tmp_path, "production", changes)).plugin_parts_off == ["backup", "failover"]

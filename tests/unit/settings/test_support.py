@@ -7,7 +7,8 @@ import pytest
 from typer.testing import CliRunner
 
 from rabbitmq_ec2.cli import app
-from rabbitmq_ec2.settings.support import NOTICE, SUPPORT_ENDS, support_warnings
+from rabbitmq_ec2.cluster.rabbitmq_versions import SUPPORT_ENDS
+from rabbitmq_ec2.settings.support import NOTICE, support_warnings
 from tests.example_environments import PROJECT
 from tests.unit.settings.environment_files import ENVIRONMENTS
 
@@ -29,9 +30,9 @@ def test_a_series_is_named_from_60_days_before_its_end(versions, today, expected
 
 
 def test_only_a_series_that_has_run_is_recommended():
-    older, newest = support_warnings(["4.2.9", "4.3.8"], date(2027, 2, 1))
+    older, newest = support_warnings(["4.3.9", "4.4.2"], date(2027, 8, 1))
 
-    assert "upgrade path to 4.3" in older
+    assert "upgrade path to 4.4" in older
     assert "upgrade path" not in newest
     assert "versions --env ENV" in newest
 

@@ -39,9 +39,9 @@ REFUSED = [
     ),
     wrong(
         "a server with which the project's delayed exchange was not tried",
-        {RABBITMQ: "4.4.1"},
+        {RABBITMQ: "4.5.1"},
         RABBITMQ,
-        "was not tried with 4.4.1",
+        "was not tried with 4.5.1",
     ),
     wrong(
         "an opt-in for another series",
@@ -224,23 +224,24 @@ def test_releases_that_fit_are_accepted(tmp_path: Path, name: str, changes: Chan
 
 @pytest.mark.parametrize("erlang", ["27.3.4.19", "29.1.2"])
 def test_an_untested_series_needs_only_an_opt_in(erlang: str, tmp_path: Path) -> None:
-    changes = {RABBITMQ: "4.4.1", ERLANG: erlang, "versions.rabbitmq.allow_untested_series": "4.4"}
+    changes = {RABBITMQ: "4.5.1", ERLANG: erlang, "versions.rabbitmq.allow_untested_series": "4.5"}
     programs = load(tmp_path, "production", changes).programs
-    assert str(programs["rabbitmq"].url).endswith("/v4.4.1/rabbitmq-server-4.4.1-1.el8.noarch.rpm")
+    assert str(programs["rabbitmq"].url).endswith("/v4.5.1/rabbitmq-server-4.5.1-1.el8.noarch.rpm")
 
 
 @pytest.mark.parametrize(
     ("version", "failover", "is_off", "warns"),
     [
-        ("4.4.1", None, True, True),
-        ("4.4.1", False, True, False),
-        ("4.4.1", True, False, False),
-        ("4.3.8", None, False, False),
+        ("4.5.1", None, True, True),
+        ("4.5.1", False, True, False),
+        ("4.5.1", True, False, False),
+        ("4.3.9", None, False, False),
+        ("4.4.2", None, False, False),
     ],
 )
 def test_an_untested_series_warns_that_it_turns_failover_off(tmp_path, version, failover, is_off, warns):
     opt_in = "versions.rabbitmq.allow_untested_series"
-    changes = {RABBITMQ: version, opt_in: "4.4", "broker": {"plugin_parts": {"failover": failover}}}
+    changes = {RABBITMQ: version, opt_in: "4.5", "broker": {"plugin_parts": {"failover": failover}}}
     environment = load(tmp_path, "production", changes)
 
     assert ("failover" in bundle.describe(environment).plugin_parts_off) == is_off
