@@ -1,8 +1,7 @@
 #!/bin/bash
-# series.sh OLD_RABBITMQ ERLANG: packs Erlang and two RabbitMQ series as RPMs, inside the tree of series.py's image.
-# /build has the specs and conda-forge's packages. /mnt is the ordinary host image, whose RabbitMQ is the newer series.
+# series.sh OLD_RABBITMQ ERLANG: packs Erlang and releases of RabbitMQ as RPMs, inside the tree of series_image.py.
+# /build has the specs, conda-forge's packages and the unpacked archives. /mnt is the ordinary host image.
 set -euo pipefail
-shopt -s extglob
 umask 022
 
 readonly BUILD=/build RELEASES=/srv/releases
@@ -40,36 +39,9 @@ package_rabbitmq() {
   package rabbitmq-server "$1"
 }
 
-recompile_and_package_rabbitmq() {
-  local server=(/mnt/usr/lib/rabbitmq/lib/rabbitmq_server-*) older=$BUILD/conda/lib/rabbitmq path
-  cp -a "${server[0]}" "$BUILD/newer"
-  # Compiling is slow. Plugins that the nodes do not enable go, and libraries of the same version are reused.
-  cd "$BUILD/newer/plugins"
-  for path in *-*; do
-    case $path in
-      rabbitmq_@(management?(_agent)|peer_discovery_@(common|consul)|prelaunch|prometheus|web_dispatch)-*) ;;
-      rabbitmq_@(amqp_client|auth_backend_oauth2|mqtt|stomp|stream?(_common))-*) ;; # for the broker tests of `make qualify`
-      rabbitmq_@(shovel|?(exchange_|queue_)federation|federation_common)-*) ;;       # for its migration step
-      rabbitmq_* | eetcd-*) rm -r "$path" ;;
-      *) [ ! -d "$older/plugins/$path" ] || rm -r "$path/ebin" ;;
-    esac
-  done
-  # The command line tools are Elixir code, which Erlang cannot compile. Those of the older series work.
-  cp -a "$older/escript" "$BUILD/newer/"
-  mount --bind /dev /mnt/dev
-  mount --bind "$BUILD" /mnt/mnt
-  chroot /mnt escript /mnt/recompile.escript extract /mnt/newer/plugins
-  ln -s "$BUILD/conda" /usr/lib64/erlang
-  /usr/lib64/erlang/bin/escript "$BUILD/recompile.escript" compile "$BUILD/newer/plugins"
-  rm /usr/lib64/erlang
-  for path in *-*; do [ -d "$path/ebin" ] || cp -a "$older/plugins/$path/ebin" "$path/"; done
-  cd /
-  package_rabbitmq "${server[0]##*-}" "$BUILD/newer"
-}
-
 export HOME=$BUILD
 package_erlang "$2"
 package_rabbitmq "$1" "$BUILD/conda/lib/rabbitmq"
-recompile_and_package_rabbitmq
+for server in "$BUILD"/rabbitmq_server-*; do package_rabbitmq "${server##*-}" "$server"; done
 install -d "$RELEASES"
 mv "$BUILD"/top/RPMS/*/*.rpm "$RELEASES/"

@@ -1,28 +1,35 @@
-"""Release files for a series upgrade on the Amazon Linux hosts: RabbitMQ 4.2 and 4.3, both on production's Erlang 27.
+"""Release files for the Amazon Linux hosts: RabbitMQ 4.2, 4.3 and 4.4 as RPMs, all on production's Erlang 27.
 
-No host boots from this image. Debian has no 4.2, so that and Erlang come from conda-forge. Debian's 4.3 is built for
-Erlang 29, on which 4.2 does not start and which cannot join a cluster on 27, so its modules are compiled again.
+No host boots from this image. RabbitMQ 4.2 and Erlang come from conda-forge, and the others from generic Unix archives.
 """
 
-import hashlib
 import shutil
 from pathlib import Path
 
+from rabbitmq_ec2.cluster.artifacts.verify import sha256
 from rabbitmq_ec2.lab.images import amazon_linux
 from rabbitmq_ec2.lab.images.debian import DEBIAN
-from rabbitmq_ec2.lab.images.image import ImageBuild, Recipe
-from rabbitmq_ec2.lab.images.suites import TESTED
+from rabbitmq_ec2.lab.images.generic_unix import archive_of
+from rabbitmq_ec2.lab.images.image import ImageBuild, Recipe, ensure_image
+from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.lab.system import LabError
+from rabbitmq_ec2.settings.lab_release import LabRelease
 
 SUITE = "trixie"
 PACKAGES = ("mount", "rpm")
 RABBITMQ, ERLANG = "4.2.5", "27.3.4"
 
+RELEASED, PATCHED, NEXT = "4.3.8", "4.3.9", "4.4.2"
+"""The default of release 0.13, the oldest 4.3 that this tree deploys to AWS, and this tree's default."""
+
 FILES = (
     Path(__file__).with_name("series.sh"),
-    Path(__file__).with_name("recompile.escript"),
     *(amazon_linux.FILES / name for name in ("erlang.spec", "rabbitmq-server.spec", "rabbitmq-server.service")),
 )
+
+
+def _archives() -> list[Path]:
+    return [archive_of(LabRelease(version)) for version in (RELEASED, PATCHED, NEXT)]
 
 
 def _make(build: ImageBuild) -> None:
@@ -35,6 +42,8 @@ def _make(build: ImageBuild) -> None:
     work.mkdir()
     for file in FILES:
         shutil.copy(file, work)
+    for archive in _archives():
+        build.step(f"unpacking {archive.name}", ["tar", "-xJf", archive, "--no-same-owner", "-C", work])
     create: list[str | Path] = [micromamba, "create", "--yes", "--quiet", "--root-prefix", build.directory / "conda"]
     place: list[str | Path] = ["--prefix", work / "conda", "--relocate-prefix", "/usr/lib64/erlang", "--always-copy"]
     wanted = ["--override-channels", "--channel", "conda-forge", f"rabbitmq-server={RABBITMQ}", f"erlang={ERLANG}"]
@@ -43,15 +52,12 @@ def _make(build: ImageBuild) -> None:
     shutil.rmtree(work)
 
 
-SERIES = Recipe(
-    name="series",
-    ingredients={
+def release_files() -> Path:
+    """The directory with the unsigned RPMs."""
+    ingredients = {
         "suite": SUITE,
         "packages": [PACKAGES, RABBITMQ, ERLANG],
-        "files": {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in FILES},
-    },
-    make=_make,
-    source=DEBIAN,
-    contains=(f"{amazon_linux.RELEASES}/rabbitmq-server-{TESTED[DEBIAN.name]['rabbitmq-server']}.*.rpm",),
-)
-"""The unsigned RPMs are in its `amazon_linux.RELEASES`."""
+        "files": {file.name: sha256(file) for file in (*FILES, *_archives())},
+    }
+    recipe = Recipe(name="series", ingredients=ingredients, make=_make, source=DEBIAN)
+    return ensure_image(cache_directory(), recipe, print) / amazon_linux.RELEASES

@@ -1,4 +1,4 @@
-"""`make qualify` of RabbitMQ 4.3 on Erlang 27, also from 4.2, with release files that are served on loopback."""
+"""`make qualify` on Erlang 27, of the default RabbitMQ and from 4.2, with release files that are served on loopback."""
 
 import json
 import os
@@ -17,7 +17,7 @@ from rabbitmq_ec2.lab.paths import STATE_ROOT, cache_directory
 from tests.lab.deployed import PROJECT, copy_project
 from tests.lab.qualify.__main__ import LAB
 from tests.lab.support.publishers import Publishers
-from tests.lab.upgrade.series_image import ERLANG, RABBITMQ, SERIES
+from tests.lab.upgrade.series_image import ERLANG, NEXT, PATCHED, RABBITMQ, release_files
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
@@ -60,7 +60,7 @@ def unsigned(releases, publishers, name, version):
 def on_productions_erlang(releases, publishers, rabbitmq):
     """Adds the files that are built for Erlang 27 to `releases`, and returns `versions` with that RabbitMQ."""
     consul = publishers.profile()["consul"]
-    shutil.copytree(ensure_image(cache_directory(), SERIES, print) / RELEASES, releases, dirs_exist_ok=True)
+    shutil.copytree(release_files(), releases, dirs_exist_ok=True)
     return {
         "rabbitmq": unsigned(releases, publishers, "rabbitmq-server", rabbitmq),
         "erlang": unsigned(releases, publishers, "erlang", ERLANG),
@@ -77,8 +77,8 @@ def test_a_forged_package_is_not_qualified_and_runs_nowhere(tmp_path, releases, 
     assert "no signature of rabbitmq" in (tmp_path / "project/qualify-report/install.log").read_text()
 
 
-def test_the_labs_rabbitmq_is_qualified_on_productions_erlang(tmp_path, releases, publishers):
-    version = publishers.profile()["rabbitmq"]["version"]
+def test_the_default_rabbitmq_is_qualified_on_productions_erlang(tmp_path, releases, publishers):
+    version = NEXT
     done = qualify(tmp_path, on_productions_erlang(releases, publishers, version))
     assert done.returncode == 0
     assert f"Qualified: RabbitMQ {version}, Erlang {ERLANG}, " in done.stdout
@@ -86,7 +86,7 @@ def test_the_labs_rabbitmq_is_qualified_on_productions_erlang(tmp_path, releases
 
 
 def test_the_next_series_is_qualified_on_productions_erlang(tmp_path, releases, publishers):
-    newer = publishers.profile()["rabbitmq"]["version"]
+    newer = PATCHED
     versions = on_productions_erlang(releases, publishers, RABBITMQ)
     versions["delayed_plugin"] = {"version": "4.2.0", "source": "distribution", "required": False}
     done = qualify(tmp_path, versions, f"RABBITMQ={newer}")
