@@ -1,4 +1,5 @@
-# What .ci/run runs, and a package build. qualify.yml tests the release files that production installs.
+# What .ci/run runs, on Debian's RabbitMQ and on the default version, and a package build.
+# qualify.yml tests the release files that production installs.
 name: CI
 
 on:
@@ -15,32 +16,14 @@ concurrency:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0 # upgrade tests read the released commits
-          persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version-file: .python-version
-      - uses: actions/setup-node@v6
-        with:
-          node-version: 26
-      - uses: actions/setup-java@v5
-        with:
-          distribution: temurin
-          java-version: 25
-      - name: Install Maven
-        run: |
-          curl -fsSL https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/3.10.3/apache-maven-3.10.3-bin.tar.gz | tar -xz -C "$RUNNER_TEMP"
-          echo "$RUNNER_TEMP/apache-maven-3.10.3/bin" >>"$GITHUB_PATH"
-      - run: sudo chown -R root . # git refuses another user's repository
-      - run: sudo env "PATH=$PATH" "JAVA_HOME=$JAVA_HOME" make test
-      - run: sudo env "PATH=$PATH" "JAVA_HOME=$JAVA_HOME" make test-rest
-      - if: always()
-        run: sudo chown -R "$USER" .
+    name: test (${{ matrix.rabbitmq }})
+    strategy:
+      fail-fast: false
+      matrix:
+        rabbitmq: [debian, default]
+    uses: ./.github/workflows/suite.yml
+    with:
+      rabbitmq: ${{ matrix.rabbitmq }}
 
   plugin:
     runs-on: ubuntu-24.04

@@ -1,4 +1,5 @@
-# Runs the release files that production installs, and the upgrade to the newest RabbitMQ: docs/upgrades.md.
+# Runs the release files that production installs, and the upgrade to the newest RabbitMQ and the whole
+# suite on it: docs/upgrades.md.
 name: Qualify
 
 on:
@@ -10,10 +11,35 @@ permissions:
   contents: read
 
 jobs:
+  newest:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      version: ${{ steps.find.outputs.version }}
+    steps:
+      - name: Find the newest release
+        id: find
+        shell: bash
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: | # by number, because the latest by date can be a patch of an older series
+          version=$(gh release list --repo rabbitmq/rabbitmq-server --exclude-drafts --exclude-pre-releases --json tagName --jq '.[].tagName' |
+            grep -xE 'v[0-9]+\.[0-9]+\.[0-9]+' | sort -V | tail -n 1)
+          echo "version=${version#v}" >>"$GITHUB_OUTPUT"
+
+  suite:
+    needs: newest
+    uses: ./.github/workflows/suite.yml
+    with:
+      rabbitmq: ${{ needs.newest.outputs.version }}
+
   qualify:
     name: ${{ matrix.versions }}
+    needs: newest
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 240
+    env:
+      RABBITMQ: ${{ matrix.versions != 'production' && needs.newest.outputs.version || '' }}
     strategy:
       fail-fast: false
       matrix:
@@ -22,15 +48,6 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - name: Find the newest release
-        if: matrix.versions != 'production'
-        shell: bash
-        env:
-          GH_TOKEN: ${{ github.token }}
-        run: | # by number, because the latest by date can be a patch of an older series
-          version=$(gh release list --repo rabbitmq/rabbitmq-server --exclude-drafts --exclude-pre-releases --json tagName --jq '.[].tagName' |
-            grep -xE 'v[0-9]+\.[0-9]+\.[0-9]+' | sort -V | tail -n 1)
-          echo "RABBITMQ=${version#v}" >>"$GITHUB_ENV"
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version
