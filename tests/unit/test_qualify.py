@@ -15,7 +15,8 @@ from rabbitmq_ec2.custom_resources import artifact_mirror
 from rabbitmq_ec2.settings.default_versions import HASHICORP_KEY
 from tests.lab.qualify import __main__ as command
 from tests.lab.qualify import releases
-from tests.lab.qualify.__main__ import BROKER_TESTS, CLUSTER, UPGRADE, Outcome, Site
+from tests.lab.qualify.__main__ import Outcome, Site
+from tests.lab.qualify.steps import STEPS, UPGRADE
 from tests.lab.support.publishers import Publishers
 from tests.signers import signer
 from tests.unit.settings.environment_files import ARCHIVED, ENVIRONMENTS, changed
@@ -23,6 +24,7 @@ from tests.unit.settings.environment_files import ARCHIVED, ENVIRONMENTS, change
 RPM = artifact_mirror.RPM_MAGIC
 NEW_CONSUL = "consul_2.1.1_linux_amd64.zip"
 CHECKSUMS = "consul_2.1.1_SHA256SUMS"
+PASSED = {step.name: Outcome(1, [], True) for step in STEPS if step != UPGRADE}
 FILES = {
     "rabbitmq-server-4.3.8-1.el8.noarch.rpm": RPM,
     "erlang-27.3.4.19-1.el9.x86_64.rpm": RPM,
@@ -160,7 +162,7 @@ def test_only_tests_that_ran_and_passed_count(tmp_path, body, expected):
 
 @pytest.mark.parametrize("upgrade", [Outcome(1, [], True), Outcome(0, ["test_it"], True), None])
 def test_the_lines_are_given_only_if_every_step_passed(upgrade):
-    outcomes = dict.fromkeys((CLUSTER, *BROKER_TESTS), Outcome(1, [], True)) | ({UPGRADE: upgrade} if upgrade else {})
+    outcomes = PASSED | ({UPGRADE.name: upgrade} if upgrade else {})
     site = SimpleNamespace(outcomes=outcomes, log_of=str, left_out=[])
     versions = releases.choose("production", {"rabbitmq": "4.3.9"}, ENVIRONMENTS)
     is_qualified, lines = command.verdict(site, "production", *versions)
@@ -169,7 +171,7 @@ def test_the_lines_are_given_only_if_every_step_passed(upgrade):
 
 @pytest.mark.parametrize("failures", [[], ["test_of_that_guard"]])
 def test_a_guard_that_is_left_out_is_named_and_only_a_failing_test_disqualifies(failures):
-    outcomes = dict.fromkeys((CLUSTER, *BROKER_TESTS), Outcome(1, [], True)) | {"guards": Outcome(1, failures, True)}
+    outcomes = PASSED | {"plugin": Outcome(1, failures, True)}
     site = SimpleNamespace(outcomes=outcomes, log_of=str, left_out=["m:f/1: a queue can crash"])
     is_qualified, lines = command.verdict(site, "production", *releases.choose("production", {}, ENVIRONMENTS))
     assert is_qualified == (not failures)
@@ -177,8 +179,11 @@ def test_a_guard_that_is_left_out_is_named_and_only_a_failing_test_disqualifies(
     assert any("without the guards" in line for line in lines) == is_qualified
 
 
-def test_the_steps_name_files_that_exist_and_have_every_test_of_the_guards():
-    names = [name for patterns in BROKER_TESTS.values() for name in command.broker_tests(patterns)]
-    files = {command.PROJECT / name.partition("::")[0] for name in names}
+def test_the_steps_name_files_that_exist_and_have_a_log_each(tmp_path):
+    files = {command.PROJECT / path.partition("::")[0] for step in STEPS for path in step.paths}
     assert [file for file in files if not file.exists()] == []
     assert files > set(command.PROJECT.glob("tests/lab/plugin/test_safeguard_*.py"))
+    assert files > {command.PROJECT / "tests/lab" / name for name in ("migration", "teams", "test_backup.py")}
+
+    site = SimpleNamespace(report=tmp_path)
+    assert len({Site.log_of(site, step.name) for step in STEPS}) == len(STEPS)

@@ -31,33 +31,10 @@ from rabbitmq_ec2.settings.versions import Versions
 from tests.lab.deployed import PROJECT, copy_project
 from tests.lab.qualify.guards import LEFT_OUT
 from tests.lab.qualify.releases import ARCHITECTURE, PROGRAMS, broker_recipe, changes, choose, fetch, served
+from tests.lab.qualify.steps import BROKER_STEPS, CLUSTER, CLUSTER_FEATURES, STEPS, UPGRADE, Step
 from tests.lab.support.publishers import Publishers
 
 LAB, PORT, CIDR = "qualify", 4640, "10.79.0.0/16"
-
-CLUSTER = "install, verify and node loss"
-CLUSTER_TESTS = (
-    "tests/lab/qualify/guards.py",
-    "tests/lab/test_verify.py::test_a_healthy_cluster_passes_and_nothing_is_left",
-    "tests/lab/test_drills.py",
-)
-BROKER_TESTS = {
-    "guards": ("test_safeguard_*.py", "test_interrupted_declarations.py", "test_leader_changes.py"),
-    "values": ("test_values.py::test_a_sample_of_values_does_no_harm",),
-    "plugin safety": ("test_plugin_safety.py", "test_plugin_authorization.py"),
-    "delayed messages": ("test_delayed_exchange.py", "test_delayed_amqp10.py", "test_delayed_losses.py"),
-    "queue semantics": ("test_queue_semantics.py", "test_inherited_dead_lettering.py"),
-    "team limits": ("test_team_limits.py",),
-    "backups": ("test_message_backup.py",),
-    "replay and purge": ("test_dead_letter_commands.py", "test_dead_letter_retry_loops.py"),
-    "migration": (
-        "test_migration_inlets.py",
-        "test_migration_shovels.py::test_a_busy_shovel_that_pauses_or_is_removed_repeats_no_message",
-    ),
-    "other protocols": ("test_protocol_limits.py",),
-}
-"""By step, patterns of files in the folders of tests/lab."""
-UPGRADE, UPGRADE_TESTS = "upgrade", ("tests/lab/qualify/upgrade.py",)
 
 OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 """Plain brokers have fixed ports, which another test run may be using."""
@@ -115,13 +92,14 @@ class Site:
         text = yaml.safe_dump(self._settings | own | {"versions": versions})
         (self.project / file).write_text(text.replace(self._settings["vpc"]["create"]["cidr"], CIDR))
 
-    def test(self, step: str, tests: Sequence[str], prefix: Sequence[str] = ()) -> Outcome:
+    def test(self, tests: Step, prefix: Sequence[str] = ()) -> Outcome:
+        step = tests.name
         log, begun = self.log_of(step), time.monotonic()
         junit = self.project / f"{log.stem}.xml"
         say(f"{step}: running, see {log}")
-        options = ("-v", "-m", "lab", "--durations=10", f"--junitxml={junit}", f"--basetemp={self.project}-tmp")
+        options = ("-v", "-m", tests.markers, "--durations=10", f"--junitxml={junit}", f"--basetemp={self.project}-tmp")
         with log.open("w") as output:
-            code = self._call([*prefix, sys.executable, "-m", "pytest", *options, *tests], output)
+            code = self._call([*prefix, sys.executable, "-m", "pytest", *options, *tests.paths], output)
         outcome = self.outcomes[step] = Outcome.read(junit, code)
         say(f"{step}: {outcome.passed} passed, {len(outcome.failures)} failed in {time.monotonic() - begun:.0f} s")
         return outcome
@@ -148,29 +126,23 @@ class Site:
             raise
 
 
-def broker_tests(patterns: Sequence[str]) -> list[str]:
-    """Arguments for pytest. A pattern that fits no file is passed on, and fails its step."""
-    arguments = []
-    for pattern in patterns:
-        name, separator, test = pattern.partition("::")
-        files = sorted(str(file.relative_to(PROJECT)) for file in PROJECT.glob(f"tests/lab/*/{name}"))
-        arguments += [file + separator + test for file in files or [name]]
-    return arguments
-
-
 def run_tests(site: Site, current: Versions, candidate: Versions, files: Path, publishers: Publishers) -> None:
     site.configure(served(candidate, publishers.url))
-    if not site.test(CLUSTER, CLUSTER_TESTS).has_started:
+    if not site.test(CLUSTER).has_started:
         return  # the packages may be forged, and must not be installed elsewhere
     if (site.project / LEFT_OUT).exists():
         site.left_out = json.loads((site.project / LEFT_OUT).read_text())
-    site.variables["BROKER_IMAGE"] = str(ensure_image(cache_directory(), broker_recipe(candidate, files), say))
-    for step, names in BROKER_TESTS.items():
-        site.test(step, broker_tests(names), OWN_NETWORK)
+
+    image = ensure_image(cache_directory(), broker_recipe(candidate, files), say)
+    site.variables["BROKER_IMAGE"] = str(image)
+    site.test(CLUSTER_FEATURES)
+    for step in BROKER_STEPS:
+        site.test(step, OWN_NETWORK)
+
     if changes(current, candidate):
         site.configure(served(current, publishers.url))
         site.configure(served(candidate, publishers.url), "candidate.yaml")
-        site.test(UPGRADE, UPGRADE_TESTS)
+        site.test(UPGRADE)
 
 
 def describe(versions: Versions) -> str:
@@ -180,9 +152,9 @@ def describe(versions: Versions) -> str:
 def verdict(site: Site, name: str, current: Versions, candidate: Versions) -> tuple[bool, list[str]]:
     """Whether the candidate is qualified, and the lines that say so."""
     edits, lines = changes(current, candidate), []
-    steps = [CLUSTER, *BROKER_TESTS, *([UPGRADE] if edits else [])]
+    steps = [step.name for step in STEPS if edits or step != UPGRADE]
     for step in steps:
-        title, outcome = f"{step} from {describe(current)}" if step == UPGRADE else step, site.outcomes.get(step)
+        title, outcome = f"{step} from {describe(current)}" if step == UPGRADE.name else step, site.outcomes.get(step)
         if outcome is None:
             lines.append(f"not run  {title}")
         elif outcome.failures:
@@ -217,7 +189,7 @@ def qualify(name: str, wanted: Mapping[str, str], environments: Path, report: Pa
         ensure_image(cache_directory(), AMAZON_LINUX, say)
         site = Site(directory, report, authority)
         report.mkdir(parents=True, exist_ok=True)
-        for file in (report / "verdict.txt", *map(site.log_of, (CLUSTER, *BROKER_TESTS, UPGRADE))):
+        for file in (report / "verdict.txt", *(site.log_of(step.name) for step in STEPS)):
             file.unlink(missing_ok=True)
         try:
             with closing(Publishers(files, authority)) as publishers:
