@@ -161,14 +161,14 @@ def open_rotation(checkouts):
     lab = checkouts.lab()
     old = lab.credentials("orders")
     with Terminal(checkouts.old) as terminal:
-        terminal.call(f"rotate orders --yes --env {NAME}")
+        terminal.call(f"rotate orders --yes --env {checkouts.name}")
     new = lab.credentials("orders")
 
     yield
 
     assert (logs_in(lab, old), logs_in(lab, new)) == (True, True)
     with Terminal(checkouts.new) as terminal:
-        terminal.call(f"rotate orders --yes --revoke --env {NAME}")
+        terminal.call(f"rotate orders --yes --revoke --env {checkouts.name}")
     assert (logs_in(lab, old), logs_in(lab, new)) == (False, True)
 
 
