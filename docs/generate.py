@@ -1,4 +1,4 @@
-"""Writes docs/reference and the construct's types from the source: `make docs`."""
+"""Writes docs/reference, the construct's types and the tables of guards from the source: `make docs`."""
 
 import inspect
 import json
@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, get_args
 
 import griffe
 
-from docs import construct_types, public_api
+from docs import construct_types, guard_tables, public_api
 from rabbitmq_ec2 import cli, installation
 from rabbitmq_ec2.migration.file.model import Migration
 from rabbitmq_ec2.settings.environment import Environment
@@ -295,5 +295,6 @@ def _type(schema: Schema, definitions: Schema) -> str:
 
 if __name__ == "__main__":
     construct_types.FILE.write_text(construct_types.source(), encoding="utf-8")
+    guard_tables.FILE.write_text(guard_tables.page(), encoding="utf-8")
     for file_name, page in pages().items():
         (DIRECTORY / file_name).write_text(page, encoding="utf-8")

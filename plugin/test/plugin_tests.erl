@@ -130,7 +130,7 @@ a_guard_passes_on_results_that_it_does_not_know_test_() ->
     Guards = [{safeguard_declarations, check_vhost_queue_limit, [q]}, {safeguard_declarations, would_exceed_queue_limit, [1, v]},
               {safeguard_messages, convert, [mc_new, other, #{}]}, {safeguard_messages, from_091, [decimal, other]},
               {safeguard_messages, infer_type, [1.5]}, {safeguard_messages, infer_type, [null]},
-              {safeguard_messages, urn_string_to_uuid, [<<>>]}, {safeguard_messages, encode_described, [a, b, c]},
+              {safeguard_messages, encode_described, [a, b, c]},
               {safeguard_messages, decode_map, [[{a, {described, b, c}}]]}, {safeguard_messages, decode_map, [other]},
               {safeguard_messages, basic_get, [a, b, c, d, e]}, {safeguard_messages, build_simple_method_frame, [1, other]},
               {safeguard_priorities, deliver, [other, msg, #{}, state]}, {safeguard_priorities, deliver, [[other], msg, #{}, state]},
@@ -229,6 +229,27 @@ over_a_budget_only_the_smallest_consumed_queues_stay_open_test() ->
     ?assertEqual(within, vhost_budget:verdict(1100, Queues)),
     ?assertEqual({over, [replies, b]}, vhost_budget:verdict(1000, Queues)),
     ?assertEqual([{over, [replies, b]}, {over, []}], [vhost_budget:verdict(Budget, Queues) || Budget <- [550, 549]]).
+
+%% ---- The manifest of guards ----
+
+the_manifest_has_no_mistake_test() -> ?assertEqual([], plugin_manifest:mistakes(plugin_manifest:guards())).
+
+a_function_with_two_owners_is_a_mistake_test() ->
+    Guards = [#{module => m, functions => [{handle_info, 2}], owner => Owner} || Owner <- [safeguard_stomp, safeguard_replicas]],
+    ?assertEqual(["m:handle_info/2 has more than one guard in guards.json;"], plugin_manifest:mistakes(Guards)).
+
+a_function_that_its_owner_lacks_is_a_mistake_test() ->
+    ?assertEqual(["safeguard_stomp does not export gone/2, which guards.json needs;"],
+                 plugin_manifest:mistakes([#{module => m, functions => [{gone, 1}], owner => safeguard_stomp}])).
+
+a_guard_serves_the_versions_without_the_fix_test_() ->
+    Versions = [[4, 3, 6], [4, 3, 9], [4, 3, 10], [4, 4, 2], [4, 4, 3], [5, 0, 0]],
+    [?_assertEqual(Served, [Version || Version <- Versions, Guard <- [#{purposes => [#{part => p, since => Since, fixed => Fixed}]}],
+                                       plugin_manifest:parts_served(Guard, Version) =:= [p]])
+     || {Since, Fixed, Served} <- [{[], [], Versions},
+                                   {[4, 4, 0], [], [[4, 4, 2], [4, 4, 3], [5, 0, 0]]},
+                                   {[], [[4, 4, 0]], [[4, 3, 6], [4, 3, 9], [4, 3, 10]]},
+                                   {[], [[4, 3, 10], [4, 4, 3]], [[4, 3, 6], [4, 3, 9], [4, 4, 2]]}]].
 
 %% ---- Parts ----
 

@@ -12,5 +12,6 @@ for application in amqp10_common khepri rabbit rabbit_common rabbitmq_management
 done
 export ERL_LIBS="$build/lib"
 erlc +export_all +nowarn_export_all -o "$build" src/*/*.erl test/*.erl
+cp src/guards.json "$build"
 erl -noinput -pa "$build" -eval 'io:format("Erlang ~s~n", [erlang:system_info(otp_release)]),
     halt(case eunit:test(plugin_tests) of ok -> 0; _ -> 1 end).'

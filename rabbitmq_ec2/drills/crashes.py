@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cache
 
+from rabbitmq_ec2.drills.guard_manifest import guards
 from rabbitmq_ec2.installation import shipped
 
 _ANY_PROCESS = (
@@ -231,4 +232,5 @@ def _reports(lines: Iterable[str]) -> list[tuple[int, str, float, list[str]]]:
 @cache
 def _plugin_modules() -> dict[str, bool]:
     """Whether each module of the plugin has guards."""
-    return {source.stem: b"\n-guards(" in source.read_bytes() for source in shipped("plugin/src").rglob("*.erl")}
+    owners = {guard.owner for guard in guards()}
+    return {source.stem: source.stem in owners for source in shipped("plugin/src").rglob("*.erl")}

@@ -19,6 +19,7 @@ misfits() ->
     Features = [Feature || {Modules, _} = Feature <- plugin_optional:features(), Modules -- Unfit =/= Modules],
     Off = [Module || {Modules, _} <- Features, Module <- Modules] ++ [Module || Module <- Unfit, safeguard_code:is_optional(Module)],
     maybe
+        [] ?= plugin_manifest:mistakes(plugin_manifest:guards()),
         [] ?= lists:uniq([What || {Module, What} <- Lacking, not lists:member(Module, Off)]),
         {[], Guards} ?= safeguard_code:build(Off),
         plugin_optional:save(Off, [{atom_to_list(Module), Text} || {[Module | _], Text} <- Features] ++ Guards),

@@ -2,7 +2,7 @@
 -module(plugin_optional).
 -export([features/0, save/2, is_left_out/1, left_out/0, directory/0]).
 
-%% The modules that work only together, and what is lost without them. Guards say that themselves (safeguard_code).
+%% The modules that work only together, and what is lost without them. For a guard, guards.json says that.
 features() ->
     [{[migration_inlet], "A migrated message shows another exchange than the one to which it was published."},
      {[dead_letters_api, dead_letters_access, dead_letters_fanout, dead_letters_hold, dead_letters_message, dead_letters_retry,

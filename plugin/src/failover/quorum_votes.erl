@@ -6,8 +6,6 @@
 -module(quorum_votes).
 -export([prioritize/0, handle_batch/3, terminate/3]).
 
--guards([{ra_log_meta, [handle_batch/2, terminate/2], "On a node with saturated CPUs, elections can repeat for minutes."}]).
-
 %% Milliseconds for a call, and for which an applied index is held back.
 -define(TIMEOUT, 5000).
 -define(HOLD, 5000).

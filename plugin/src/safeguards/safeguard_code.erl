@@ -1,9 +1,8 @@
-%% Puts guards around functions of RabbitMQ for which it has no plugin hook. plugin/README.md lists the defects.
+%% Puts guards around functions of RabbitMQ for which it has no plugin hook. guards.json lists them (plugin_manifest).
 %%
-%% A module lists each guard as {Module, Functions, Unprotected} in its `guards` attribute, and exports each function with
-%% one more argument: the original comes first. A guard that does not fit is left out, and the status shows its sentence
-%% on what is then unprotected. With `required` in place of the sentence, the boot fails.
-%% The `internals` attribute lists the private functions and {Record, Field} pairs that its guards need: see internal/2.
+%% A guard's owner exports each function with one more argument: the original comes first. A guard that does not fit is left
+%% out, and the status shows its sentence on what is then unprotected. If it is required, the boot fails.
+%% The owner's `internals` attribute lists the private functions and {Record, Field} pairs that its guards need: see internal/2.
 %%
 %% The node recompiles the guarded modules from their debug information when it compiles the plugin, and the broker loads
 %% them before it recovers any queue. RabbitMQ's own files stay as they are.
@@ -16,30 +15,17 @@
                              {requires, pre_boot},
                              {enables, kernel_ready}]}).
 
--define(GUARDS, [quorum_votes, safeguard_cycles, safeguard_declarations, safeguard_federation, safeguard_limits, safeguard_messages,
-                 safeguard_priorities, safeguard_redeliveries, safeguard_registration, safeguard_replicas, safeguard_settlements,
-                 safeguard_stomp, safeguard_supervisors, safeguard_timeouts, safeguard_timers, safeguard_transactions,
-                 safeguard_values, temporary_queues_guard, temporary_queues_names, temporary_queues_stomp]).
-
 %% The guards for the installed RabbitMQ and the enabled parts.
 guards() ->
-    [Guard || plugin_parts:runs(?MODULE), Owner <- ?GUARDS, plugin_parts:runs(Owner),
-              Guard <- guards(Owner), is_needed(Guard)].
-
-%% These are for code that RabbitMQ has only before 4.4, or from 4.4 on.
-is_needed(#{owner := temporary_queues_stomp}) -> not safeguard_stomp:is_native();
-is_needed(#{owner := safeguard_stomp}) -> safeguard_stomp:is_native();
-is_needed(#{module := rabbit_fifo_v8}) -> code:which(rabbit_fifo_v8) =/= non_existing;
-is_needed(_) -> true.
-
-guards(Owner) ->
-    [#{name => lists:flatten([atom_to_list(Module), ":" | lists:join(", ", [io_lib:format("~ts/~b", [F, A]) || {F, A} <- Functions])]),
-       owner => Owner, module => Module, functions => Functions, unprotected => Text,
-       internals => proplists:get_value(internals, Owner:module_info(attributes), [])}
-     || {guards, Declared} <- Owner:module_info(attributes), {Module, Functions, Text} <- Declared].
+    Version = plugin_manifest:installed_version(),
+    [Guard#{internals => proplists:get_value(internals, Owner:module_info(attributes), [])}
+     || plugin_parts:runs(?MODULE), #{owner := Owner} = Guard <- plugin_manifest:guards(), plugin_parts:runs(Owner),
+        lists:any(fun plugin_parts:is_on/1, plugin_manifest:parts_served(Guard, Version))].
 
 %% Whether a module of the plugin has guards, and all of them can be left out.
-is_optional(Owner) -> lists:member(Owner, ?GUARDS) andalso [] =:= [G || #{unprotected := required} = G <- guards(Owner)].
+is_optional(Module) ->
+    Texts = [Text || #{owner := Owner, unprotected := Text} <- plugin_manifest:guards(), Owner =:= Module],
+    Texts =/= [] andalso not lists:member(required, Texts).
 
 %% Writes the guarded modules, without the guards of the plugin's modules in Off. Returns a text for each required guard
 %% that does not fit, and {Name, Unprotected} for each other one.

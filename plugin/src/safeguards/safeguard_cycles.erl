@@ -8,8 +8,6 @@
 -include_lib("rabbit_common/include/resource.hrl").
 -export([detect_cycles/4, settle_skipped/2]).
 
--guards([{rabbit_dead_letter, [detect_cycles/3], "A message that exceeds the delivery limit in a retry loop is stuck or dropped."}]).
-
 %% Laps without a wait. A valid message can exceed the limit while its consumers restart, but a poison message would spin.
 -define(IMMEDIATE_LAPS, 10).
 %% DEAD_LETTER, rabbitmq_ec2/cluster/limits.py

@@ -2,11 +2,6 @@
 -module(safeguard_declarations).
 -export([declare/3, restore/2, check_vhost_queue_limit/2, would_exceed_queue_limit/3]).
 
-%% Stored queues depend on the first for the check of their names, and MQTT clients for their queue's type.
--guards([{rabbit_queue_type, [declare/2], required},
-         {rabbit_queue_type, [check_vhost_queue_limit/1], "At max_queues, MQTT subscribers and RPC clients get no exclusive queue."},
-         {rabbit_vhost_limit, [would_exceed_queue_limit/2], "Every exclusive queue counts toward max_queues."}]).
-
 %% Exclusive queues of one connection that do not count toward `max-queues`, because `max-connections` bounds them.
 %% A clean MQTT session has one for each QoS. FREE_QUEUES in rabbitmq_ec2/cluster/limits.py is the same.
 -define(FREE, 2).

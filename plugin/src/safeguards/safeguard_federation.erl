@@ -6,8 +6,6 @@
 -module(safeguard_federation).
 -export([handle_cast/3, terminate/3]).
 
--guards([{rabbit_federation_exchange_link, [handle_cast/2, terminate/2],
-          "A drain deletes a federated exchange's upstream queue, unless its resource-cleanup-mode is never."}]).
 -internals([{state, upstream}, {state, connection}, {state, downstream_exchange}, {state, queue}, {state, upstream_params},
             {upstream_params, x_or_q}, {upstream_queue_name, 3}, {upstream, resource_cleanup_mode},
             {upstream, uris}, {upstream, exchange_name}, {upstream, expires}, {upstream, message_ttl}, {upstream, queue_type}]).

@@ -6,10 +6,6 @@
 -module(safeguard_limits).
 -export([evaluate_limit/5, drop_head/3]).
 
--guards([{rabbit_fifo, [evaluate_limit/4, drop_head/2], "A drop-head queue hangs when its delayed messages exceed its limit."},
-         {rabbit_fifo_v8, [evaluate_limit/4, drop_head/2],
-          "A drop-head queue from RabbitMQ 4.3 hangs when its delayed messages exceed its limit."}]).
-
 -type result() :: {State :: tuple(), Effects :: list()}.
 
 -spec evaluate_limit(fun(), non_neg_integer(), tuple(), tuple(), list()) -> result().

@@ -3,22 +3,8 @@
 -module(safeguard_messages).
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
 -include_lib("amqp10_common/include/amqp10_framing.hrl").
--export([convert/4, x_header/3, from_091/3, infer_type/2, urn_string_to_uuid/2, get_property/3, init_from_stream/3,
+-export([convert/4, x_header/3, from_091/3, infer_type/2, get_property/3, init_from_stream/3,
          encode_described/4, decode_annotations/2, decode_map/2, basic_get/6, build_simple_method_frame/3]).
-
--guards([{mc, [convert/3], "A message that a stream or another protocol cannot express crashes its writer or consumers."},
-         {mc, [x_header/2], "An x-stream-filter-value that is not a string can crash whoever writes to the stream."},
-         {mc_amqpl, [from_091/2], "Streams and other protocols may not get a decimal header as its exact text."},
-         {mc_util, [infer_type/1], "A float or null in a modified outcome can crash the message's next consumer."},
-         {mc_util, [urn_string_to_uuid/1], "A message ID that only begins like a UUID is lost in streams and other protocols."},
-         {mc_amqp, [get_property/2], "An invalid TTL or priority in an AMQP 1.0 annotation can crash the message's consumers."},
-         {mc_amqp, [init_from_stream/2], "A stream entry that is not AMQP 1.0 crashes each AMQP or STOMP consumer that reaches it."},
-         {amqp10_framing, [encode_described/3], "A null in an AMQP 1.0 annotation can crash the message's consumers."},
-         {amqp10_framing, [decode_annotations/1], "An annotation of a described type can crash the message's consumers."},
-         {amqp10_framing, [decode_map/1], "An application property of a described type can crash the message's consumers."},
-         {rabbit_mgmt_wm_queue_get, [basic_get/5], "Getting a message over HTTP can lose it if a property is not UTF-8."},
-         {rabbit_binary_generator, [build_simple_method_frame/2],
-          "A routing key of more than 255 bytes from another protocol closes AMQP 0-9-1 consumers."}]).
 
 %% Bytes: the longest name in an AMQP 0-9-1 method, and the longest string in MQTT.
 -define(SHORT_STRING, 255).
@@ -78,14 +64,6 @@ infer_type(Infer, Value) ->
     try Infer(Value)
     catch error:function_clause when is_float(Value) -> {double, Value};
           error:function_clause when Value =:= null -> null
-    end.
-
-%% An ID that only begins like a UUID stays a string.
-urn_string_to_uuid(Parse, Text) ->
-    try Parse(Text) of
-        {ok, <<Bytes/binary>>} when byte_size(Bytes) =/= 16 -> {error, not_urn_string};
-        Result -> Result
-    catch error:badarg -> {error, not_urn_string}
     end.
 
 %% These two fall back to annotations, which a client can set to anything.

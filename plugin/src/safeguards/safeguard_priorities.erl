@@ -5,10 +5,6 @@
 -module(safeguard_priorities).
 -export([arguments/2, deliver/5, rank/2]).
 
-%% Running applications declare their queues with the arguments that the first permits.
--guards([{rabbit_queue_type, [arguments/1], required},
-         {rabbit_queue_type, [deliver/4], "Quorum queues ignore x-max-priority, and rank a message without a priority as 4."}]).
-
 -define(ARGUMENT, <<"x-max-priority">>).
 %% In a queue's record, whose layout RabbitMQ keeps because it is stored on disk.
 -define(ARGUMENTS_FIELD, 6).

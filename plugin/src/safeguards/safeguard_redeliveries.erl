@@ -6,8 +6,6 @@
 -include_lib("rabbit_common/include/resource.hrl").
 -export([handle_event/4, recent/0]).
 
--guards([{rabbit_queue_type, [handle_event/3], "Nothing warns that a message is near its delivery limit."}]).
-
 -define(TABLE, plugin_parts).
 %% Seconds for which a queue is reported.
 -define(SHOWN, 86400).

@@ -5,9 +5,6 @@
 -module(safeguard_registration).
 -export([register_name/7]).
 
--guards([{ra_directory, [register_name/6],
-          "If most replicas of a quorum queue crash soon after its declaration, it can lose confirmed messages."}]).
-
 %% A replica that restarts leaves the table unchanged, and DETS then writes nothing. The stream coordinator has a table of
 %% its own, and is left alone: nothing would start its first election after a crash, if its name were saved.
 register_name(Register, Names, Id, Pid, Parent, Name, Cluster) ->

@@ -2,11 +2,6 @@
 -module(safeguard_replicas).
 -export([handle_cast/3, handle_info/3, maybe_add_member/5]).
 
--guards([{rabbit_quorum_queue_periodic_membership_reconciliation, [handle_cast/2, handle_info/2],
-          "While clients keep declaring queues or policies, an under-replicated queue gets no further replicas."},
-         {rabbit_quorum_queue_periodic_membership_reconciliation, [maybe_add_member/4],
-          "A slow probe's queue can get further replicas, which can fail a single check of the probe."}]).
-
 %% Each new queue or policy moves the next run to 10 s from now, so steady declarations would postpone it forever.
 %% Only the first after a run may move it.
 handle_cast(Handle, {membership_reconciliation_trigger, _} = Trigger, State) ->

@@ -6,7 +6,6 @@
 -module(safeguard_settlements).
 -export([close/2]).
 
--guards([{rabbit_fifo_client, [close/1], "Messages that were acknowledged just before their channel closed can be redelivered."}]).
 -internals([send_pending/2, {state, unsent_commands}]).
 
 -spec close(fun(), tuple()) -> ok.

@@ -1,15 +1,8 @@
 %% From RabbitMQ 4.4 on, a STOMP connection uses queues itself instead of through a channel. This keeps its behavior.
 -module(safeguard_stomp).
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
--export([is_native/0, is_stomp/0, as_by_channel/1, consumer_arguments/2]).
--export([infos/3, handle_info/3, handle_queue_actions/3, create_queue/3]).
-
--guards([{rabbit_stomp_reader, [infos/2, handle_info/2], "STOMP connections escape the limits, and outlive their user."},
-         {rabbit_stomp_processor, [handle_queue_actions/2], "A STOMP client gets no answer when a full queue refuses its message."},
-         {rabbit_stomp_processor, [create_queue/2], "At max_queues, STOMP clients cannot use existing queues either."}]).
-
-%% Whether the installed RabbitMQ needs these guards.
-is_native() -> plugin_check:exists({rabbit_stomp_processor, handle_queue_event, 2}).
+-export([is_stomp/0, as_by_channel/1, consumer_arguments/2]).
+-export([handle_info/3, handle_queue_actions/3]).
 
 %% Whether the calling process is a STOMP connection.
 is_stomp() -> case get('$initial_call') of {rabbit_stomp_reader, _, _} -> plugin_parts:runs(?MODULE); _ -> false end.
@@ -33,15 +26,7 @@ consumer_arguments(Q, Args) ->
         false -> Args
     end.
 
-%% RabbitMQ tracks only connections whose events say who they are. Any other escapes the limits, and stays open after its
-%% user was deleted. Only the events ask for `timeout`.
-infos(Infos, Items, State) ->
-    case lists:member(timeout, Items) of
-        true -> [{node, node()} | Infos(Items ++ ([pid, name, user, vhost] -- Items), State)];
-        false -> Infos(Items, State)
-    end.
-
-%% This is how RabbitMQ closes a tracked connection. The state begins with the socket (#reader_state{}).
+%% RabbitMQ would close the connection without an ERROR frame. The state begins with the socket (#reader_state{}).
 handle_info(_, {shutdown, Reason}, State) when is_list(Reason); is_binary(Reason) ->
     Text = unicode:characters_to_binary(io_lib:format("~ts", [Reason])),
     Headers = ["message:connection_forced\ncontent-length:", integer_to_list(byte_size(Text))],
@@ -54,15 +39,3 @@ handle_queue_actions(Handle, Actions, State) ->
     [self() ! {shutdown, rabbit_misc:format("~ts refused a message", [rabbit_misc:rs(QName)])}
      || {rejected, QName, _, _} <- Actions],
     Handle(Actions, State).
-
-%% At the queue limit, RabbitMQ also refuses a queue that exists or does not count, and gives no reason. It has checked the
-%% permissions by then.
-create_queue(Create, Q, State) ->
-    maybe
-        {error, queue_limit_exceeded} ?= Create(Q, State),
-        {error, not_found} ?= rabbit_amqqueue:lookup(amqqueue:get_name(Q)),
-        case rabbit_queue_type:declare(Q, node()) of
-            {How, Declared} when How =:= new; How =:= existing -> {ok, Declared};
-            _ -> rabbit_misc:precondition_failed("the queue limit of virtual host '~ts' is reached", [amqqueue:get_vhost(Q)])
-        end
-    end.

@@ -2,12 +2,6 @@
 -module(safeguard_supervisors).
 -export([publish/6, start_link/1, child_spec/2, delete_child_for_vhost/2]).
 
--guards([{rabbit_dead_letter, [publish/5], "A dead letter whose routing fails crashes its queue."},
-         {rabbit_mqtt_retainer_sup, [start_link/0, child_spec/1],
-          "One virtual host's crashing store of retained messages can close all MQTT connections."},
-         {rabbit_mqtt_retainer_sup, [delete_child_for_vhost/1],
-          "Deleting a virtual host can crash the event handler that closes MQTT connections for maintenance."}]).
-
 %% Seconds for which a child pauses after too many crashes, instead of ending its supervisor.
 -define(PAUSE, 5).
 

@@ -6,8 +6,6 @@
 -module(safeguard_timeouts).
 -export([handle_queue_actions/3, consumer_monitor/3, i/3, held/2]).
 
--guards([{rabbit_channel, [handle_queue_actions/2, consumer_monitor/2, i/2],
-          "A late acknowledgment revives a consumer that has timed out, and its deliveries can be lost."}]).
 -internals([cancel_consumer/4, i/2, {ch, consumer_mapping}, {ch, queue_consumers}, {ch, unacked_message_q}, {ch, tx},
             {pending_ack, queue}, {pending_ack, tag}, {pending_ack, msg_id}, {pending_ack, delivery_tag}]).
 

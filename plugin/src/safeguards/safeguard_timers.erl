@@ -3,9 +3,6 @@
 -module(safeguard_timers).
 -export([apply/5, handle_aux/7]).
 
-%% A stored queue may already hold such a value.
--guards([{ra_machine, [apply/4, handle_aux/6], required}]).
-
 %% Timers are not replicated state, so members with and without these guards agree.
 apply(Apply, Machine, Meta, Command, State) ->
     plugin_heaps:fit(Command), % A function has only one guard.

@@ -7,7 +7,6 @@
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
 -export([handle_method/4, complete_tx/2, deferred/0]).
 
--guards([{rabbit_channel, [handle_method/3, complete_tx/1], "A transaction can succeed although a queue refused its message."}]).
 -internals([{ch, tx}, {ch, rejected}]).
 
 -type channel() :: tuple().

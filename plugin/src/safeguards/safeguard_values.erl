@@ -3,13 +3,6 @@
 -module(safeguard_values).
 -export([args_policy_lookup/4, consume/4, settle/6]).
 
--guards([{rabbit_queue_type_util, [args_policy_lookup/3],
-          "A policy without a dead-letter exchange makes its queues drop dead letters, a full queue does not "
-          "dead-letter its overflow, an imported exemption applies to the wrong queue, a TTL of centuries crashes a "
-          "classic queue, and a new stream's segments do not fit its limit at first."},
-         {rabbit_queue_type, [consume/3], "A consumer timeout of centuries is stored as it is given."},
-         {rabbit_queue_type, [settle/5], "An AMQP 1.0 consumer can hide a message for good with a delivery time in the wrong unit."}]).
-
 -define(DURATIONS, [<<"message-ttl">>, <<"expires">>, <<"consumer-timeout">>, <<"consumer-disconnected-timeout">>,
                     <<"delayed-retry-min">>, <<"delayed-retry-max">>]).
 -define(DELIVERY_TIME, <<"x-opt-delivery-time">>).

@@ -7,10 +7,6 @@
 -include_lib("rabbit_common/include/rabbit.hrl").
 -export([delete_queue_record/4, update_state/3, bq_init/4, on_node_up/2]).
 
--guards([{rabbit_amqqueue_process, [delete_queue_record/3, update_state/2, bq_init/3],
-          "Temporary queues that are not exclusive nack publishes until their node is back."},
-         {rabbit_amqqueue, [on_node_up/1], "A node that was cut off can delete a temporary queue that was declared again meanwhile."}]).
-
 %% Milliseconds for a peer's answer.
 -define(TIMEOUT, 5000).
 

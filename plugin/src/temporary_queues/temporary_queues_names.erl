@@ -5,8 +5,6 @@
 -module(temporary_queues_names).
 -export([with/4]).
 
--guards([{rabbit_amqqueue, [with/3], "A client that reconnects within seconds of its node's loss is refused its exclusive queue's name."}]).
-
 %% Milliseconds. A frozen node's queues are removed after at most 23 s (net_ticktime in userdata/rabbitmq/advanced.config).
 -define(LIMIT, 25000).
 -define(PAUSE, 100).

@@ -6,9 +6,6 @@
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
 -export([queue_declare_method/4]).
 
--guards([{rabbit_stomp_routing_util, [queue_declare_method/3],
-          "The queues of STOMP topic subscriptions are durable, and nack publishes while their node is away."}]).
-
 %% Only a random name differs between two calls. A queue that the client named may exist already, or be shared.
 -spec queue_declare_method(fun(), tuple(), atom(), list()) -> tuple().
 queue_declare_method(Build, Method, Destination, Params) ->

@@ -39,10 +39,12 @@ def build(sources: Path, root: Path, run: Runner, parts_off: Sequence[str] = ())
         return place
     shutil.rmtree(unfinished, ignore_errors=True)
     directory(unfinished / "ebin")
-    modules = [str(file) for file in files if file.suffix == ".erl"]
+    modules = [file for file in files if file.suffix == ".erl"]
+    for manifest in sources.glob("*.json"):
+        write(unfinished / "ebin" / manifest.name, manifest.read_bytes())
     with_server = ["env", f"ERL_LIBS={servers[-1]}"]
     compiler = [*with_server, "erlc", "+deterministic", "-o", str(unfinished / "ebin")]
-    result = run([*compiler, *modules], limit=COMPILE_LIMIT_SECONDS)
+    result = run([*compiler, *map(str, modules)], limit=COMPILE_LIMIT_SECONDS)
     if not result.ok or "undefined callback" in result.output:  # only a warning, but the server would call it
         said = result.output.strip()[:800]
         raise Refusal(f"the delayed-message exchange does not compile: {said}", str(sources), REMEDY)
@@ -52,11 +54,17 @@ def build(sources: Path, root: Path, run: Runner, parts_off: Sequence[str] = ())
         misfits = " ".join(result.output.split())[:800]
         remedy = f"turn an optional part off in broker.plugin_parts; or {REMEDY}"
         raise Refusal(f"the plugin does not fit this RabbitMQ's functions or data: {misfits}", str(servers[-1]), remedy)
-    write(unfinished / "ebin" / f"{NAME}.app", (sources / f"{NAME}.app").read_bytes())
+    write(unfinished / "ebin" / f"{NAME}.app", _application(sources / f"{NAME}.app", modules))
     write(unfinished / stamp.name, key)
     shutil.rmtree(place, ignore_errors=True)
     unfinished.rename(place)
     return place
+
+
+def _application(template: Path, modules: Sequence[Path]) -> str:
+    """RabbitMQ looks for boot steps and extensions only in the modules that this file lists."""
+    names = ", ".join(sorted(module.stem for module in modules))
+    return template.read_text(encoding="utf-8").replace("{modules, []}", f"{{modules, [{names}]}}")
 
 
 def _key(files: Sequence[Path], server: Path, parts_off: Sequence[str]) -> str:

@@ -8,11 +8,12 @@ from pathlib import Path
 import pika
 import pytest
 
+from rabbitmq_ec2.drills.guard_manifest import guards
 from rabbitmq_ec2.lab.system import run
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
-from tests.lab.deployed import PROJECT, wait_until_ready
+from tests.lab.deployed import wait_until_ready
 from tests.lab.plugin.test_safeguard_names import DELAYED
-from tests.lab.support.brokers import broker_image, build_plugin, plain_brokers
+from tests.lab.support.brokers import broker_image, broker_version, build_plugin, plain_brokers
 from tests.lab.support.checkouts import Checkouts
 from tests.lab.upgrade.test_upgrade import has_healthy_targets
 
@@ -20,13 +21,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
 RENAME = Path(__file__).with_name("rename.escript")
 
-GUARDS = {
-    f"{module}:{functions}": need != "required"
-    for source in sorted((PROJECT / "plugin/src").rglob("*.erl"))
-    if source.stem != "safeguard_stomp"  # only for RabbitMQ 4.4
-    for module, functions, need in re.findall(r'\{(\w+), \[(\w+/\d[^]]*)\],\s+(required|")', source.read_text())
-    if module != "rabbit_fifo_v8"  # likewise
-}
+GUARDS = {guard.name: guard.unprotected is not None for guard in guards()}
 """By name, whether it is optional."""
 
 REQUIRED = ["rabbit_queue_type:declare/2", "rabbit_queue_type:arguments/1", "ra_machine:apply/4, handle_aux/6"]
@@ -44,6 +39,10 @@ FEATURES = {
     "rabbit_plugins:enabled_plugins/0": "safeguard_watchdog",
     "rabbit_amqp_session:list_local/0": "vhost_budget",
 }
+
+
+def needed():
+    return [guard.name for guard in guards() if guard.is_needed(broker_version())]
 
 
 def functions_of(guard):
@@ -79,13 +78,15 @@ def check_with(broker, function):
 
 def test_few_guards_are_required_and_only_on_exported_functions(broker):
     assert sorted(guard for guard, is_optional in GUARDS.items() if not is_optional) == sorted(REQUIRED)
-    assert broker.evaluate("length(safeguard_code:guards()).") == str(len(GUARDS))
+    assert broker.evaluate("length(safeguard_code:guards()).") == str(len(needed()))
     for function in (function for guard in (*REQUIRED, *CALLED) for function in functions_of(guard)):
         assert broker.evaluate(f"plugin_check:exists({{{re.sub('[:/]', ',', function)}}}).") == "true", function
 
 
 @pytest.mark.parametrize(("guard", "function"), [(guard, one) for guard in GUARDS for one in functions_of(guard)])
 def test_a_guard_whose_function_is_renamed_is_left_out_alone_or_fails_the_check_by_name(broker, guard, function):
+    if guard not in needed():
+        pytest.skip("this version of RabbitMQ gets no such guard")
     code, lines = check_with(broker, function)
     if guard in (*REQUIRED, *CALLED):
         assert (code, len(lines)) == (1, 1)
@@ -117,7 +118,7 @@ def test_a_broker_runs_without_the_features_that_do_not_fit(broker):
 
 def test_a_cluster_without_any_optional_guard_is_healthy_and_passes_verify(tmp_path):
     """Each node renames the functions before it compiles the plugin, whose own calls use the new names."""
-    optional = [guard for guard, is_optional in GUARDS.items() if is_optional]
+    optional = [guard for guard in needed() if GUARDS[guard]]
     checkouts = Checkouts(None, tmp_path, "renamed", 4660)
     project, functions = checkouts.new, [function for guard in optional for function in functions_of(guard)]
     for source in (project / "plugin/src").rglob("*.erl"):

@@ -136,8 +136,9 @@ def test_a_server_for_which_it_does_not_compile_stops_the_boot_with_the_compiler
     assert not (world.paths.plugins / compile_plugin.NAME).exists()
 
 
-def test_its_list_of_modules_is_complete(world: World) -> None:
+def test_its_list_of_modules_is_complete(world: World, debian: Attempt) -> None:
+    install(debian)
     sources = world.paths.bundle / "plugin"
-    text = (sources / f"{compile_plugin.NAME}.app").read_text()
+    text = (world.paths.plugins / compile_plugin.NAME / "ebin" / f"{compile_plugin.NAME}.app").read_text()
     listed = text.partition("{modules, [")[2].partition("]")[0].replace(",", " ").split()
     assert listed == sorted(file.stem for file in sources.rglob("*.erl"))
