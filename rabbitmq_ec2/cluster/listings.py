@@ -23,7 +23,10 @@ DOT_SEGMENTS = (".", "..")
 
 TILDE = "it has both arguments and a ~ in its key"
 
-_SECTIONS = ("users", "vhosts", "permissions", "topic_permissions", "parameters", "global_parameters", "policies")
+USERS_API = "message-backup-users"
+"""An endpoint of the plugin since release 0.14 (plugin/src/backup/message_backup_api.erl)."""
+
+_SECTIONS = ("vhosts", "permissions", "topic_permissions", "parameters", "global_parameters", "policies")
 _RESOURCE = "disable_stats=true&columns=vhost,name,type,durable,auto_delete,internal,exclusive,arguments"
 _SINGULAR = {"policies": "policy", "operator-policies": "operator policy"}
 
@@ -61,7 +64,11 @@ def definitions(broker: Broker) -> tuple[Item, list[Exchange]]:
     try:
         return broker.get("definitions", dict), []
     except ServerError:
-        found: Item = {section: broker.get(section.replace("_", "-"), list) for section in _SECTIONS}
+        # Users without their hashes would be restored, or migrated, without passwords.
+        if (listed_users := _users_without_export(broker)) is None:
+            raise
+    found: Item = {section: broker.get(section.replace("_", "-"), list) for section in _SECTIONS}
+    found["users"] = listed_users
     found["rabbit_version"] = found["rabbitmq_version"] = broker.get("overview?disable_stats=true")["rabbitmq_version"]
     exchanges, queues = (broker.get(f"{kind}?{_RESOURCE}", list) for kind in ("exchanges", "queues"))
     found["exchanges"] = [one for one in exchanges if one["name"] and not one["name"].startswith("amq.")]
@@ -74,6 +81,21 @@ def definitions(broker: Broker) -> tuple[Item, list[Exchange]]:
         if one["source"] and (one["vhost"], one["destination_type"], one["destination"]) not in exclusive
     ]
     return found, unlisted
+
+
+def users(broker: Broker) -> list[Item]:
+    """Every user, with `password_hash` and `hashing_algorithm`. Needs an administrator."""
+    listed = _users_without_export(broker)
+    return broker.get("definitions", dict)["users"] if listed is None else listed
+
+
+def _users_without_export(broker: Broker) -> list[Item] | None:
+    """None if only RabbitMQ's export has the hashes: from 4.4 on, without our plugin's backup part."""
+    if (listed := broker.list_if_offered(USERS_API)) is not None:
+        return listed
+
+    listed = broker.get("users", list)
+    return listed if all("password_hash" in user for user in listed) else None
 
 
 def _try(broker: Broker, path: str) -> list[Item] | None:

@@ -2,6 +2,7 @@
 %%
 %%   GET  /api/message-backup?rate=BYTES_PER_SECOND&format=2   streams all messages. Format 1 fails if one is unreadable
 %%   GET  /api/message-backup-definitions                      all definitions, with the types of their arguments
+%%   GET  /api/message-backup-users                            only their users, because 4.4 lists no password hashes
 %%   POST /api/message-backup-definitions                      imports definitions
 %%   GET  /api/message-restore?vhost=V&queue=Q                 the progress of restores into the queue
 %%   PUT  /api/message-restore?vhost=V&queue=Q                 appends {"backup": KEY, "first": N, "messages": BASE64}.
@@ -24,7 +25,7 @@ dispatcher() ->
     [{Path, ?MODULE, Resource}
      || plugin_parts:runs(?MODULE),
         {Path, Resource} <- [{"/message-backup", messages}, {"/message-backup-definitions", definitions},
-                             {"/message-restore-leases", leases},
+                             {"/message-backup-users", users}, {"/message-restore-leases", leases},
                              {"/message-restore", queue}, {"/message-backup/:vhost/:queue", queue}]].
 web_ui() -> [{javascript, []}].
 
@@ -48,6 +49,7 @@ read(Req0, Context) ->
             cowboy_req:stream_body(<<>>, fin, Req),
             {stop, Req, Context};
         definitions -> {message_backup_definitions:export(), Req0, Context};
+        users -> {message_backup_definitions:users(), Req0, Context};
         {queue, QName} -> {rabbit_json:encode(message_backup_import:state(QName)), Req0, Context};
         _ -> {<<"{}">>, Req0, Context}
     end.

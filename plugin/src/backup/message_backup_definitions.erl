@@ -2,7 +2,7 @@
 %% types of arguments, and one object that JSON cannot carry fails the whole export.
 -module(message_backup_definitions).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([export/0, import/2]).
+-export([export/0, users/0, import/2]).
 
 %% Encoding a table costs the square of its depth, and one AMQP frame can hold 20,000 levels.
 -define(TABLE_DEPTH, 100).
@@ -26,6 +26,11 @@ export() ->
     [<<"{\"rabbitmq_version\":">>, rabbit_json:encode(rabbit_data_coercion:to_binary(rabbit:base_product_version())),
      [[<<",\"">>, atom_to_binary(Section), <<"\":[">>, lists:join($,, [Json || {ok, Json} <- Items]), $]]
       || {Section, Items} <- [Findings | Encoded]], $}].
+
+%% Returns that export's users as a JSON list. The node agent reads it twice a minute.
+-spec users() -> iodata().
+users() ->
+    [$[, lists:join($,, [Json || User <- rabbit_definitions:list_users(), {ok, Json} <- [encode(users, User)]]), $]].
 
 exchange(#exchange{name = Name, type = Type, durable = Durable, auto_delete = AutoDelete, internal = Internal} = X) ->
     Item = named(Name, Type, Durable, AutoDelete, X#exchange.arguments),

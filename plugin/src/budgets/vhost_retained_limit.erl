@@ -41,9 +41,10 @@ bytes_without(VHost, Topic) ->
     Add = fun(Row, Sum) when element(2, Row) =:= Topic -> Sum; (Row, Sum) -> Sum + erlang:external_size(Row) end,
     case dets:info(table(VHost), size) of undefined -> 0; _ -> dets:foldl(Add, 0, table(VHost)) end.
 
+%% The child's ID is the virtual host's name. Before 4.3.9 it is an atom.
 stores(VHost) ->
     [Pid || {Id, Pid, _, _} <- supervisor:which_children(rabbit_mqtt_retainer_sup),
-            is_pid(Pid), Id =:= binary_to_atom(VHost, latin1)].
+            is_pid(Pid), Id =:= VHost orelse (is_atom(Id) andalso atom_to_binary(Id, latin1) =:= VHost)].
 
 %% As vhost_name_to_table_name/1 in rabbit_mqtt_util.erl.
 table(VHost) ->

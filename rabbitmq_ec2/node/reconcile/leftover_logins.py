@@ -6,6 +6,7 @@ nothing, so whatever is not recognized here stays, and `status` names it.
 
 from __future__ import annotations
 
+from rabbitmq_ec2.cluster import listings
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.clock import Steady
 from rabbitmq_ec2.cluster.journal import log
@@ -93,7 +94,7 @@ class LeftoverLogins:
     def _has_previous_hash(self, broker: Broker, arn: str, name: str) -> bool:
         """The salt comes from the secret's version, so only a node can have computed this hash."""
         previous = staged_value(self._host.aws.secretsmanager, arn, "AWSPREVIOUS")
-        found = broker.get(f"users/{quoted(name)}", dict)["password_hash"]
+        found = next((user["password_hash"] for user in listings.users(broker) if user["name"] == name), None)
         return previous is not None and parse_login(previous, arn).password_hash == found
 
 

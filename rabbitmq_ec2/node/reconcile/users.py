@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from rabbitmq_ec2.cluster import listings
 from rabbitmq_ec2.cluster.applied_objects import Key
 from rabbitmq_ec2.cluster.broker import quoted
 from rabbitmq_ec2.cluster.clock import Steady, parse_stamp
@@ -65,7 +66,7 @@ class Users:
     def apply(self, run: Run, stored_versions: Mapping[str, str]) -> None:
         """Create and correct every declared user, and advance its rotation."""
         # Before the orders, so that a second login is never seen without the order that created it.
-        self._found = {user["name"]: user for user in run.broker.get("users", list)}
+        self._found = {user["name"]: user for user in listings.users(run.broker)}
         run.ledger.pending_versions = []
         run.ledger.rolled_back = []
         self._secrets = {name: secret for name, secret in self._secrets.items() if name in run.declared.users}

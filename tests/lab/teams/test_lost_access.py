@@ -6,13 +6,17 @@ from types import SimpleNamespace
 import pika
 import pytest
 
+from rabbitmq_ec2.cluster import loopback
+from rabbitmq_ec2.cluster.backup.definitions import DEFINITIONS_API, export
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import Declarations, User
+from rabbitmq_ec2.cluster.listings import USERS_API
 from rabbitmq_ec2.node.credentials.logins import Login
+from rabbitmq_ec2.node.credentials.users import copy_user
 from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.node.reconcile.users import Users, _Secret
 from tests.lab.queues.test_queue_semantics import eventually, management
-from tests.lab.support.brokers import AMQP
+from tests.lab.support.brokers import AMQP, API, broker_version
 from tests.lab.support.wire_clients import CLOSED, SILENT, Mqtt, Stomp, Stream
 from tests.lab.teams import test_protocol_limits
 from tests.lab.teams.test_protocol_limits import PORTS, team
@@ -111,19 +115,53 @@ def teams(broker):
 )
 def test_the_connections_that_lose_access_are_closed_and_no_others(broker, user, left):
     neighbor = f"{user}-neighbor"
-    listed = FULL | {"read": r"^(due|events|amq\.topic|mqtt-.*)$"}
-    deploy(broker, **{user: {"billing": FULL, "shipping": listed}, neighbor: {"billing": FULL}})
+    deploy(broker, **{user: {"billing": FULL, "shipping": FULL}, neighbor: {"billing": FULL}})
 
     with (
         consumers(broker, neighbor, "billing") as other_user,
-        consumers(broker, user, "shipping") as widened,
+        consumers(broker, user, "shipping") as unchanged,
         consumers(broker, user, "billing") as losing,
     ):
-        wider = FULL | {"read": r"^(due|late|events|amq\.topic|mqtt-.*)$"}
-        deploy(broker, **{user: left | {"shipping": wider}, neighbor: {"billing": FULL}})
+        deploy(broker, **{user: left | {"shipping": FULL}, neighbor: {"billing": FULL}})
 
         eventually(lambda: losing() == ())
-        assert other_user() == widened() == PROTOCOLS
+        assert other_user() == unchanged() == PROTOCOLS
+
+
+def test_only_rabbitmq_closes_connections_for_a_wider_permission(broker):
+    deploy(broker, widened={"billing": FULL | {"read": r"^(due|events|amq\.topic|mqtt-.*)$"}})
+
+    with consumers(broker, "widened", "billing") as still_open:
+        deploy(broker, widened={"billing": FULL})
+        eventually(lambda: still_open() == (() if broker_version() >= (4, 3, 9) else PROTOCOLS))
+
+
+def test_writing_the_same_access_again_closes_nothing(broker):
+    """A rotation repeats its copy, and a boot or a restore imports users that exist."""
+    api, second = management(broker), Login("copied-2", "copied-2", "1")
+    team(broker, "copied")
+    api.change("PUT", "permissions/billing/copied", FULL)
+    api.change("PUT", "topic-permissions/billing/copied", {"exchange": "amq.topic", "write": "^é", "read": ".*"})
+    copy_user(api, "copied", second)
+
+    with consumers(broker, second.username, "billing") as still_open:
+        copy_user(api, "copied", second)
+        exported = export(api)[1]
+        for path in ("definitions", DEFINITIONS_API):
+            api.change("POST", path, {key: exported[key] for key in ("users", "permissions", "topic_permissions")})
+
+        assert still_open() == PROTOCOLS
+
+
+@pytest.mark.parametrize("tag", ["", "management", "monitoring", "policymaker"])
+def test_only_an_administrator_reads_password_hashes(broker, tag):
+    broker.api("PUT", "users/curious", {"password": "curious", "tags": tag})
+
+    answer = loopback.request("GET", f"/api/{USERS_API}", port=broker.port(API), login=("curious", "curious"))
+
+    assert answer.status == 401
+    exported = {user["name"]: user for user in broker.api("GET", "definitions")["users"]}
+    assert {user["name"]: user for user in broker.api("GET", USERS_API)} == exported
 
 
 def test_a_removed_user_is_disconnected(broker):

@@ -24,6 +24,13 @@ POLICY = {"pattern": "x", "apply-to": "exchanges", "priority": 0, "definition": 
 IDENTITY = {"users": ["name"], "vhosts": ["name"], "permissions": ["vhost", "user"]}
 
 
+def without_hashes(found):
+    """As RabbitMQ lists users from 4.4 on."""
+    if isinstance(found, list):
+        return list(map(without_hashes, found))
+    return {key: value for key, value in found.items() if key != "password_hash"}
+
+
 class Cluster:
     """An agent, with a management API that stores what it is given and a secret for every user."""
 
@@ -52,8 +59,12 @@ class Cluster:
             return Answer(self.failing[path], {"reason": "no"})
         if method == "GET" and kind == "global-parameters":
             return Answer(200, self.objects[path]) if path in self.objects else Answer(404, {})
+        if (method, path) == ("GET", "message-backup-users"):
+            return Answer(200, self.listing("users"))
+        if (method, path) == ("GET", "definitions"):
+            return Answer(200, {"users": self.listing("users")})
         if method == "GET":
-            return Answer(200, self.listing(path))
+            return Answer(200, without_hashes(self.listing(path)))
         self.changes.append(f"{method} {path}")
         self.objects.pop(path, None)
         if (method, kind) == ("DELETE", "users"):
@@ -107,6 +118,16 @@ def test_without_drift_nothing_is_written_and_no_secret_is_read(cluster):
     assert (cluster.changes, cluster.reads) == ([], [])
 
 
+@pytest.mark.parametrize("plugin", [{}, {"message-backup-users": 404}], ids=["with the plugin", "without"])
+def test_a_password_that_was_changed_manually_is_put_back(cluster, plugin):
+    cluster.failing = plugin
+    declared_hash = cluster.objects["users/orders"]["password_hash"]
+    cluster.objects["users/orders"]["password_hash"] = "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR"
+
+    assert (cluster.passes(), cluster.changes) == ([], ["PUT users/orders"])
+    assert cluster.objects["users/orders"]["password_hash"] == declared_hash
+
+
 @pytest.mark.parametrize("document", ["", "{}", '{"queues":', "bm90IHpsaWI="])
 def test_an_unreadable_document_changes_nothing(cluster, document):
     cluster.host.table.put(DOCUMENT, {"revision": "new", "document": document, "secret_versions": {}})
@@ -116,7 +137,7 @@ def test_an_unreadable_document_changes_nothing(cluster, document):
 
 def test_a_revision_that_is_replaced_during_its_pass_revokes_nobody(cluster, world):
     world.declare(declared())
-    cluster.on_request = lambda path: path == "users" and world.declare(declared("orders"))
+    cluster.on_request = lambda path: path == "message-backup-users" and world.declare(declared("orders"))
     assert (cluster.passes(1), cluster.changes) == (None, [])
 
 
@@ -198,7 +219,7 @@ def test_a_default_cap_that_cannot_be_set_in_an_undeclared_virtual_host_fails_th
     assert "long holds 5000 messages" in cluster.passes()[0]
 
 
-@pytest.mark.parametrize("listing", ["queues", "whoami", "users"])
+@pytest.mark.parametrize("listing", ["queues", "whoami", "message-backup-users"])
 def test_a_listing_that_fails_stops_nothing_else_and_ends_the_deployment_with_its_name(cluster, listing):
     cluster.failing[listing] = 500
     cluster.request("PUT", "vhosts/new", {})
@@ -206,7 +227,11 @@ def test_a_listing_that_fails_stops_nothing_else_and_ends_the_deployment_with_it
         cluster.deploy("orders", "more", shop=replace(SHOP, queues={"work": {"type": "quorum", "arguments": {}}}))
         is None
     )
-    done = {"queues": "queues/shop/work", "whoami": "operator-policies/new/streams", "users": "users/more"}
+    done = {
+        "queues": "queues/shop/work",
+        "whoami": "operator-policies/new/streams",
+        "message-backup-users": "users/more",
+    }
     assert {kind for kind, path in done.items() if path not in cluster.objects} == {listing}
     [problem] = cluster.passes(4)
     assert f"GET /api/{listing}" in problem

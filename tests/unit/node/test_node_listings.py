@@ -96,3 +96,30 @@ def test_a_binding_that_cannot_be_listed_hides_only_those_of_its_exchange():
 
     assert listings.bindings(Broker(request)) == (["of a", "of y in b"], [("b", "x")])
     assert listings.bindings(Broker(request), {("b", "y")}) == (["of y in b"], [])
+
+
+HASHED, UNHASHED = {"name": "orders", "password_hash": "h"}, {"name": "orders", "has_password": True}
+
+
+def with_failing_export(answers):
+    answers = {"definitions": Answer(500, ""), "overview": Answer(200, {"rabbitmq_version": "4"}), **answers}
+    return Broker(lambda _, path, **__: answers.get(path.removeprefix("/api/").partition("?")[0], Answer(200, [])))
+
+
+@pytest.mark.parametrize(
+    "answers",
+    [
+        {listings.USERS_API: Answer(200, [HASHED]), "users": Answer(200, [UNHASHED])},
+        {listings.USERS_API: Answer(404, ""), "users": Answer(200, [HASHED])},
+    ],
+    ids=["4.4 with the plugin", "4.3 without"],
+)
+def test_users_keep_their_hashes_when_the_export_fails(answers):
+    failing = with_failing_export(answers)
+    assert listings.definitions(failing)[0]["users"] == listings.users(failing) == [HASHED]
+
+
+def test_an_export_fails_rather_than_lose_the_passwords():
+    failing = with_failing_export({listings.USERS_API: Answer(404, ""), "users": Answer(200, [UNHASHED])})
+    with pytest.raises(ServerError, match="GET /api/definitions"):
+        listings.definitions(failing)

@@ -32,7 +32,7 @@ from rabbitmq_ec2.node.tasks.retire_secrets import RetireSecrets
 from rabbitmq_ec2.operations.clients.deployment import Credentials
 from rabbitmq_ec2.operations.rotate import command, leak, run
 from tests.unit.node.access.secret_store import SecretStore
-from tests.unit.node.test_node_declarations import Cluster, declared
+from tests.unit.node.test_node_declarations import Cluster, declared, without_hashes
 from tests.unit.node.world import NODE, PEERS, World, make_paths
 
 DAY = 86400
@@ -148,7 +148,7 @@ class UsedCluster(Cluster):
             case "GET", ["users", name, "permissions"]:
                 return Answer(200, [one for one in self.listing("permissions") if one["user"] == name])
             case "GET", ["users", _] | ["permissions", _, _]:
-                return Answer(200 if resource in self.objects else 404, self.objects.get(resource, {}))
+                return Answer(200 if resource in self.objects else 404, without_hashes(self.objects.get(resource, {})))
             case "DELETE", ["users", name]:
                 self.on_delete(name)
                 self.connections = {one for one in self.connections if one.username != name}
