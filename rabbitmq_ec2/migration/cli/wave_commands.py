@@ -18,7 +18,7 @@ from rabbitmq_ec2.migration.cli.switch_commands import (
     warn_of_untested_series,
 )
 from rabbitmq_ec2.migration.clusters.claim import Claim
-from rabbitmq_ec2.migration.clusters.delivery_limits import REMEDY, fixed_limit_obstacle, version_of
+from rabbitmq_ec2.migration.clusters.delivery_limits import REMEDY, counts_refusals, fixed_limit_obstacle
 from rabbitmq_ec2.migration.clusters.sides import Sides
 from rabbitmq_ec2.migration.clusters.stored_state import ARRIVED, WAVE, Ledger
 from rabbitmq_ec2.migration.clusters.view import Place, look
@@ -276,12 +276,12 @@ def _note(notes: Sequence[str]) -> None:
 
 def _without_shovel(migration: Migration, sides: Sides) -> list[str]:
     """Their owners must know before they move, or their consumers get nothing."""
-    version = version_of(sides.source)
+    counts = counts_refusals(sides.source, sides.target)
     listed = migration.queues()
     return [
         f"{queue.name} in {queue.vhost} gets no shovel, because {reason}. {REMEDY}"
         for place, queue in look(sides.source).queues.items()
-        if place in listed and (reason := fixed_limit_obstacle(migration, queue, version))
+        if place in listed and (reason := fixed_limit_obstacle(migration, queue, refusals_count=counts))
     ]
 
 

@@ -1,9 +1,9 @@
 """Keeps a quorum queue from dropping the messages that its shovel cannot deliver.
 
 A shovel requeues a message that the destination nacks, and reconnects after any other refusal. Both count toward the
-queue's delivery limit, except that a nack no longer does from RabbitMQ 4.3 on. The lowest of the argument, the policy
-and the operator policy applies (`get_delivery_limit`, rabbit_quorum_queue.erl). So each policy with a limit is
-outranked by a copy for that queue alone, and deleting the copy restores the limit. An argument cannot be overridden.
+queue's delivery limit, except as `counts_refusals` says. The lowest of the argument, the policy and the operator policy
+applies (`get_delivery_limit`, rabbit_quorum_queue.erl). So each policy with a limit is outranked by a copy for that
+queue alone, and deleting the copy restores the limit. An argument cannot be overridden.
 """
 
 import re
@@ -33,13 +33,32 @@ _KEY = "delivery-limit"
 _REGULAR = "policies"
 _OPERATOR = "operator-policies"
 
+_FIRST_THAT_REJECTS = (4, 3, 7)
+"""Its shovels requeue with `basic.reject`, and earlier ones with `basic.nack` (rabbitmq-server 17794)."""
+
 Version = tuple[int, ...]
 
 
+def release(text: str) -> Version:
+    """The numbers of a version as any broker reports it, such as (4, 5, 0) for 4.5.0-rc.1."""
+    return tuple(map(int, re.findall(r"\d+", text)[:3]))
+
+
 def version_of(side: Side) -> Version:
-    """The cluster's RabbitMQ series, such as (3, 12)."""
-    text = side.broker.get("overview?disable_stats=true", dict)["rabbitmq_version"]
-    return tuple(map(int, re.findall(r"\d+", text)[:2]))
+    """The cluster's RabbitMQ release, such as (3, 12, 1)."""
+    return release(side.broker.get("overview?disable_stats=true", dict)["rabbitmq_version"])
+
+
+def counts_refusals(emptied: Side, target: Side) -> bool:
+    """Whether a full destination can use up a delivery limit on `emptied`. The target runs every shovel."""
+    if version_of(emptied) < (4, 3):
+        return True
+    if version_of(target) < _FIRST_THAT_REJECTS:
+        return False
+
+    # See plugin/src/safeguards/safeguard_shovels.erl.
+    nodes = target.broker.optional_list("plugin-status")
+    return not (nodes and all(node.get("shovels_wait") for node in nodes))
 
 
 def fixed_limit(queue: Queue) -> int | None:
@@ -48,12 +67,12 @@ def fixed_limit(queue: Queue) -> int | None:
     return limit if queue.kind == "quorum" and isinstance(limit, int) and limit >= 0 else None
 
 
-def fixed_limit_obstacle(migration: Migration, queue: Queue, version: Version) -> str:
+def fixed_limit_obstacle(migration: Migration, queue: Queue, *, refusals_count: bool) -> str:
     """Why even a shovel that never reconnects could cost this queue messages. Empty if it may have one."""
     limit = fixed_limit(queue)
     if limit == 0:
         return "its argument x-delivery-limit 0 would drop what a stopping shovel holds, which the sheet cannot allow"
-    if limit is None or queue.name in migration.shovel_despite_limit or version >= (4, 3):
+    if limit is None or queue.name in migration.shovel_despite_limit or not refusals_count:
         return ""
 
     return f"its argument x-delivery-limit {limit} would drop or dead-letter messages that the other cluster refuses"
@@ -67,7 +86,7 @@ class DeliveryLimits:
 
     @cached_property
     def version(self) -> Version:
-        """The cluster's RabbitMQ series."""
+        """The cluster's RabbitMQ release."""
         return version_of(self._side)
 
     def lift(self, queue: Queue) -> bool:

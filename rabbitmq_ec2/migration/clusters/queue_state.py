@@ -9,7 +9,7 @@ from rabbitmq_ec2.migration.clusters.sides import PREFIX
 
 COLUMNS = (
     "vhost,name,type,exclusive,auto_delete,arguments,policy,operator_policy,effective_policy_definition,"
-    "messages,messages_ready,message_bytes,message_bytes_ready,message_stats.ack,"
+    "messages,messages_ready,messages_delayed,message_bytes,message_bytes_ready,message_stats.ack,"
     "message_stats.get,message_stats.get_no_ack,message_stats.get_empty"
 )
 LINK_QUEUE = "federation: "
@@ -32,6 +32,8 @@ class Queue:
     definition: Mapping[str, Any] = field(default_factory=dict)
     """Both policies, merged."""
     ready: int = 0
+    delayed: int = 0
+    """Messages that wait in it for a retry or a delivery time. They are neither ready nor unacknowledged."""
     ready_bytes: int = 0
     total_bytes: int = 0
     acknowledged: int = 0
@@ -53,6 +55,7 @@ class Queue:
             operator_policy=item.get("operator_policy") or "",
             definition=item.get("effective_policy_definition") or {},
             ready=item.get("messages_ready", 0),
+            delayed=item.get("messages_delayed", 0),
             ready_bytes=item.get("message_bytes_ready", 0),
             total_bytes=item.get("message_bytes", 0),
             acknowledged=counts.get("ack", 0),
@@ -88,7 +91,7 @@ class Queue:
             return ""
 
         # A full queue with consumers hovers below its limit: a quorum queue accepts publishes again at 80%.
-        for key, used in (("max-length", self.ready), ("max-length-bytes", self.ready_bytes)):
+        for key, used in (("max-length", self.ready + self.delayed), ("max-length-bytes", self.ready_bytes)):
             limits = self._values(key)
             if limits and used >= 0.8 * min(limits):
                 return f"{key} {min(limits)}"

@@ -1,4 +1,4 @@
-"""Which policy RabbitMQ applies to a queue or exchange (`rabbit_policy.erl`, 3.8 to 4.3)."""
+"""Which policy RabbitMQ applies to a queue or exchange (`rabbit_policy.erl`, 3.8 to 4.4)."""
 
 import re
 from collections import defaultdict
@@ -7,6 +7,7 @@ from typing import Any
 
 import regex  # type: ignore[import-untyped]
 
+from rabbitmq_ec2.cluster.rabbitmq_versions import NEWEST_POLICY_SERIES
 from rabbitmq_ec2.migration.clusters.delivery_limits import POLICY as LIFTED_LIMIT
 
 Definitions = Mapping[str, Any]
@@ -21,7 +22,7 @@ CLASSIC, QUORUM, STREAM, EXCHANGE = "classic_queues", "quorum_queues", "streams"
 KINDS = (QUORUM, STREAM, EXCHANGE, CLASSIC)
 """What a policy can apply to, by its `apply-to` value."""
 
-NEWEST: Series = (4, 3)
+NEWEST: Series = NEWEST_POLICY_SERIES
 
 MATCH_SECONDS = 1.0
 """For one name. A pattern that needs more is backtracking exponentially."""

@@ -81,10 +81,11 @@ def unrouted_dead_letters(case: Case) -> Iterator[Finding]:
 
 def fixed_delivery_limits(case: Case) -> Iterator[Finding]:
     """Queues that get no shovel, because a refusal by the target would cost them messages."""
-    version = delivery_limits.version_of(case.sides.source)
+    counts = delivery_limits.counts_refusals(case.sides.source, case.sides.target)
     vhosts = case.migration.vhosts()
     for place, queue in case.source.queues.items():
-        if place[0] in vhosts and (why := delivery_limits.fixed_limit_obstacle(case.migration, queue, version)):
+        why = delivery_limits.fixed_limit_obstacle(case.migration, queue, refusals_count=counts)
+        if place[0] in vhosts and why:
             text = f"queue {place[1]} in {place[0]} gets no shovel: {why}"
             yield Finding("unknown", case.owners(place), text, delivery_limits.REMEDY)
 

@@ -9,7 +9,7 @@ from rabbitmq_ec2.cluster.errors import Rejected, ServerError
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
 from rabbitmq_ec2.migration.clusters import queue_marks, source_token
 from rabbitmq_ec2.migration.clusters.claim import Claim
-from rabbitmq_ec2.migration.clusters.delivery_limits import POLICY, DeliveryLimits, fixed_limit
+from rabbitmq_ec2.migration.clusters.delivery_limits import POLICY, DeliveryLimits, fixed_limit, version_of
 from rabbitmq_ec2.migration.clusters.plugins import temporary
 from rabbitmq_ec2.migration.clusters.queue_state import LINK_QUEUE
 from rabbitmq_ec2.migration.clusters.sides import PREFIX, Side, Sides
@@ -41,14 +41,19 @@ def full_queues(
     """The queues that hold messages, with their counts. Unreadable queues go to `unchecked`, or raise without it.
 
     Statistics are seconds old, and 0 just after a leader change, so a queue that looks empty is also peeked at, or else
-    counted again. Streams are left out, because they never become empty.
+    counted again. One that can hold delayed messages gets both, because a peek misses those. Streams are left out,
+    because they never become empty.
     """
     chosen = [place for place in view.messages if place not in view.streams and (places is None or place in places)]
     found = {place: view.messages[place] for place in chosen if view.messages[place]}
     doubtful = [place for place in chosen if place not in found]
     errors: dict[Place, str] = {}
 
-    for place, count in recount(side, [place for place in doubtful if not _allows_peek(view, place)]).items():
+    quorum = {place for place in doubtful if view.queues[place].kind == "quorum" and _allows_peek(view, place)}
+    delaying = quorum if quorum and version_of(side) >= (4, 3) else set()
+    uncertain = [place for place in doubtful if place in delaying or not _allows_peek(view, place)]
+
+    for place, count in recount(side, uncertain).items():
         if count is None:
             errors[place] = "it reports no length"
         elif count:
@@ -56,7 +61,7 @@ def full_queues(
 
     for place in doubtful:
         try:
-            if _allows_peek(view, place) and side.broker.peek(*place):
+            if place not in found and _allows_peek(view, place) and side.broker.peek(*place):
                 found[place] = 1
         except (Rejected, ServerError) as error:
             if "HTTP 404" not in str(error):  # it has expired meanwhile

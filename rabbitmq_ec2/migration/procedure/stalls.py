@@ -68,7 +68,8 @@ def stalled_consumers(places: Collection[Place], side: Side, target: View) -> li
 def _saturated(places: Collection[Place], target: View) -> list[Place]:
     """The queues whose consumers hold messages and take no more. With automatic acknowledgment, they hold none."""
     consumed = (target.consumers.keys() & target.queues.keys()).intersection(places).difference(target.streams)
-    return sorted(place for place in consumed if 0 < target.queues[place].ready < target.messages[place])
+    due = {place: target.messages[place] - target.queues[place].delayed for place in consumed}
+    return sorted(place for place, count in due.items() if 0 < target.queues[place].ready < count)
 
 
 def _warning(place: Place) -> str:

@@ -32,10 +32,13 @@ class Waiting:
     unacknowledged: int
     """Delivered to a consumer, which has not said that it is done."""
     consumers: int
+    delayed: int = 0
+    """Waiting in the queue for a retry or a delivery time."""
 
     def __str__(self) -> str:
+        delayed = f"{self.delayed} delayed, " if self.delayed else ""
         return (
-            f"{self.queue} in {self.vhost}: {self.ready} ready, {self.unacknowledged} unacknowledged, "
+            f"{self.queue} in {self.vhost}: {self.ready} ready, {self.unacknowledged} unacknowledged, {delayed}"
             f"{self.consumers} consumers"
         )
 
@@ -66,6 +69,7 @@ def status(
 ) -> Status:
     """Reads both clusters; changes nothing."""
     source, target = look(sides.source), look(sides.target)
+    shovels = Shovels(sides).there()
 
     def where(wave: Wave) -> str:
         away = {side: missing(wave, side, source, target, absent) for side in ("target", "source")}
@@ -81,11 +85,12 @@ def status(
             *federation.warnings(),
             *expired_queues(migration, source, target),
             *Expirations(migration, sides).losses(source, target),
+            *filter(None, map(Obstacles(migration, sides, source, target).risk_of_loss, shovels)),
             *Renewal(sides).warnings(migration, source),
             *stalled_consumers(migration.queues(), sides.target, target),
             *EarlyPublishers(migration, sides).warnings(source, target),
         ],
-        shovels=[shovel.name for shovel in Shovels(sides).there()],
+        shovels=[shovel.name for shovel in shovels],
         waiting=[*_waiting(sides.source), *_waiting(sides.target)],
         obstacles=_obstacles(migration, sides, source, target),
         lifted_limits=lifted_limits(sides),
@@ -112,7 +117,7 @@ def _obstacles(migration: Migration, sides: Sides, source: View, target: View) -
 
 
 def _waiting(side: Side) -> list[Waiting]:
-    columns = "vhost,name,messages_ready,messages_unacknowledged,consumers"
+    columns = "vhost,name,messages_ready,messages_unacknowledged,consumers,messages_delayed"
     found = (
         Waiting(
             side.name,
@@ -121,7 +126,8 @@ def _waiting(side: Side) -> list[Waiting]:
             item.get("messages_ready", 0),
             item.get("messages_unacknowledged", 0),
             item.get("consumers", 0),
+            item.get("messages_delayed", 0),
         )
         for item in side.broker.get(f"queues?columns={columns}", list)
     )
-    return [waiting for waiting in found if waiting.ready or waiting.unacknowledged]
+    return [waiting for waiting in found if waiting.ready or waiting.unacknowledged or waiting.delayed]

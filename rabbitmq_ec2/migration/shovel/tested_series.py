@@ -1,28 +1,24 @@
-"""The RabbitMQ series whose shovels are known to keep a message that the destination refuses."""
+"""Warns of a target whose shovels are not known to keep a message that the destination refuses."""
 
-import re
-
+from rabbitmq_ec2.cluster.rabbitmq_versions import MIGRATION_SERIES, dotted
+from rabbitmq_ec2.migration.clusters.delivery_limits import release
 from rabbitmq_ec2.migration.clusters.sides import Side
 
-TESTED = ("4.3",)
-"""Qualifying the plugin is not enough to add one: `make drill-migration` must pass on it."""
-
 REMEDY = (
-    f"Migrate to RabbitMQ {TESTED[-1]} and upgrade afterward, or give both clusters the same `max_message_size` "
-    "and rehearse (docs/migration.md#untested-series)."
+    f"Migrate to RabbitMQ {dotted(MIGRATION_SERIES[-1])} and upgrade afterward, or rehearse with a full queue and a "
+    "message that is too large (docs/migration.md#untested-series)."
 )
 
 
 def risk(version: str) -> str | None:
     """What an operator must know about a target of this version. The target runs the shovels of both directions."""
-    series = ".".join(re.findall(r"\d+", version)[:2])
-    if series in TESTED:
+    if release(version)[:2] in MIGRATION_SERIES:
         return None
 
-    # See #18279 in the release notes of RabbitMQ 4.4.1.
     return (
-        f"the target runs RabbitMQ {version}, and migration is tested only on {', '.join(TESTED)}. Its shovels may "
-        "lose messages: those of 4.4.1 drop one that is too large for the destination"
+        f"the target runs RabbitMQ {version}, and migration is tested only on "
+        f"{' and '.join(map(dotted, MIGRATION_SERIES))}. Its shovels may lose messages that the destination refuses, "
+        "such as one that is too large"
     )
 
 

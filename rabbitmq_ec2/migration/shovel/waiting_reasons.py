@@ -8,14 +8,14 @@ from functools import cached_property
 
 from rabbitmq_ec2.migration.clusters.delivery_limits import (
     REMEDY,
-    DeliveryLimits,
+    counts_refusals,
     fixed_limit,
     fixed_limit_obstacle,
 )
 from rabbitmq_ec2.migration.clusters.sides import Sides
 from rabbitmq_ec2.migration.clusters.view import View
 from rabbitmq_ec2.migration.file.model import Migration
-from rabbitmq_ec2.migration.shovel.shovels import RECONNECT_SECONDS, Options, Shovel, Shovels
+from rabbitmq_ec2.migration.shovel.shovels import RECONNECT_SECONDS, Direction, Options, Shovel, Shovels
 
 
 @dataclass(frozen=True)
@@ -47,7 +47,8 @@ class Obstacles:
         self._migration = migration
         self._shovels = Shovels(sides)
         self._views = (source, target)
-        self._limits = (DeliveryLimits(sides.source), DeliveryLimits(sides.target))
+        self._sides = sides
+        self._counting: dict[Direction, bool] = {}
 
     def has_backlog(self, shovel: Shovel) -> bool:
         """Whether the queue that the shovel empties holds messages."""
@@ -72,10 +73,24 @@ class Obstacles:
         if fixed_limit(queue) is None:
             return self._false_dead_letters(shovel)
 
-        limits, _ = shovel.ends(*self._limits)
-        if reason := fixed_limit_obstacle(self._migration, queue, limits.version):
+        if reason := fixed_limit_obstacle(self._migration, queue, refusals_count=self._counts_refusals(shovel)):
             return Obstacle(f"it gets no shovel, because {reason}. {REMEDY}", is_permanent=True)
         return self._false_dead_letters(shovel)
+
+    def risk_of_loss(self, shovel: Shovel) -> str:
+        """A warning if this existing shovel can use up a delivery limit, which RabbitMQ reports for no single queue."""
+        emptied, _ = shovel.ends(*self._views)
+        queue = emptied.queues.get(shovel.place)
+        limit = fixed_limit(queue) if queue else None
+        if limit is None or not self._counts_refusals(shovel):
+            return ""
+
+        origin, destination = shovel.ends("source", "target")
+        return (
+            f"{shovel.queue} in {shovel.vhost} has a shovel and x-delivery-limit {limit}. If the {destination} has "
+            f"refused its messages, the {origin} may have dropped or dead-lettered them, and no count here shows that "
+            "(docs/migration.md#queues-with-a-delivery-limit)."
+        )
 
     def to_delivering(self, shovel: Shovel, *, is_new: bool = False) -> Obstacle | None:
         """Why a shovel that may exist does not deliver."""
@@ -107,7 +122,17 @@ class Obstacles:
         if self.has_backlog(shovel) and (limit := filled.queues[shovel.place].reached_limit):
             text = f"the {destination}'s queue is full ({limit}). Messages follow as its consumers make room."
             return Obstacle(text, is_back_pressure=True)
+
+        if delayed := emptied.queues[shovel.place].delayed:
+            text = f"{delayed} messages are not due yet. Its shovel moves each one when it is."
+            return Obstacle(text, is_back_pressure=True)
         return None
+
+    def _counts_refusals(self, shovel: Shovel) -> bool:
+        if shovel.direction not in self._counting:
+            emptied, _ = shovel.ends(self._sides.source, self._sides.target)
+            self._counting[shovel.direction] = counts_refusals(emptied, self._sides.target)
+        return self._counting[shovel.direction]
 
     def _false_dead_letters(self, shovel: Shovel) -> Obstacle | None:
         """A shovel repeats a refused message without a pause, and `reject-publish-dlx` dead-letters every attempt."""

@@ -301,3 +301,24 @@ def test_a_shovel_under_a_fixed_limit_never_reconnects(version, sheet):
     pair = moved(version, sheet, type="quorum", arguments={"x-delivery-limit": 5})
     pair.follow()
     assert pair.definition()["reconnect-delay"] == 0
+
+
+@pytest.mark.parametrize("direction", ["forward", "back"])
+@pytest.mark.parametrize(
+    ("version", "nodes", "is_safe"),
+    [
+        ("4.3.6", [], True),
+        ("4.3.7", [], False),
+        ("4.4.2", [{"shovels_wait": True}, {}], False),
+        ("4.4.2", [{"shovels_wait": True}, {"shovels_wait": True}], True),
+    ],
+)
+def test_a_fixed_limit_gets_a_shovel_only_if_the_targets_shovels_spare_it(direction, version, nodes, is_safe):
+    pair = FakePair("4.3.5")
+    pair.target.lists |= {"overview": {"rabbitmq_version": version}, "plugin-status": nodes}
+    emptied, filled = (pair.source, pair.target) if direction == "forward" else (pair.target, pair.source)
+    emptied.holds(queue("q", 5, type="quorum", arguments={"x-delivery-limit": 5}))
+    filled.serves("q")
+
+    assert ("shovel_despite_limit" in pair.follow(returning={("/", "q")} if direction == "back" else ())) != is_safe
+    assert pair.shovels() == ([f"{direction} q"] if is_safe else [])

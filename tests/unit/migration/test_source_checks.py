@@ -88,7 +88,7 @@ def test_twelve_shovels_and_two_clients_are_compared_with_both_limits(source, ta
     assert found == {f"the {side}'s operator": severity for side, severity in expected.items()}
 
 
-@pytest.mark.parametrize("version", ["4.2.9", "4.4.1", "4.30.0", "5.0.0-rc.1"])
+@pytest.mark.parametrize("version", ["4.2.9", "4.5.0", "4.30.0", "5.0.0-rc.1"])
 def test_preflight_names_an_untested_series(version):
     world = World()
     world.target.lists["overview"]["rabbitmq_version"] = version
@@ -97,7 +97,7 @@ def test_preflight_names_an_untested_series(version):
     assert "too large" in finding.what
 
 
-@pytest.mark.parametrize("version", ["4.3.8", "4.4.1"])
+@pytest.mark.parametrize("version", ["4.3.9", "4.4.2", "4.5.0"])
 @pytest.mark.parametrize("command", ["run", "back 1", "abort", "shovel on"])
 def test_a_command_warns_of_an_untested_series_before_its_first_shovel(command, version, monkeypatch):
     def interrupt(*_):
@@ -111,7 +111,7 @@ def test_a_command_warns_of_an_untested_series_before_its_first_shovel(command, 
 
     result = CliRunner().invoke(app, ["migrate", *command.split()])
     assert result.exit_code == 130, result.output
-    assert ("may lose messages" in result.output) == (version == "4.4.1")
+    assert ("may lose messages" in result.output) == (version == "4.5.0")
 
 
 def test_renewing_an_expiring_queue_takes_a_connection_on_the_source():
