@@ -253,23 +253,18 @@ publish(Q, New, IsLimited) ->
     confirms(Client, maps:without(Full, Open), Full).
 
 %% A full quorum queue's backup exceeds its limit, which unacknowledged messages do not count toward. Only the queue's
-%% client enforces the limit, so without IsLimited the rest goes to the queue directly. That way ignores a message's
-%% delivery time, so a message that has one is refused, and so are all after it.
+%% client enforces the limit, so without IsLimited the rest goes to the queue directly. A message that RabbitMQ 4.4 has
+%% delayed keeps its time on either way, because that is among its stored annotations.
 publish(_, {Number, _}, _, {Client, Open, [_ | _] = Full}) -> {Client, Open, [Number | Full]};
 publish(Q, {Number, Message}, IsLimited, {Client0, Open, []}) ->
     {ok, Client, Actions} = rabbit_queue_type:deliver([Q], Message, #{correlation => Number}, Client0),
-    case lists:keymember(rejected, 1, Actions) andalso {rejected, IsLimited orelse is_scheduled(Message)} of
+    case lists:keymember(rejected, 1, Actions) andalso {rejected, IsLimited} of
         false -> {Client, Open, []};
         {rejected, true} -> {Client, Open, [Number]};
         {rejected, false} ->
             {ok, _} = quorum_compat_queue:command(Q, {enqueue, Message}),
             {Client, maps:remove(Number, Open), []}
     end.
-
-%% RabbitMQ 4.4 sets this annotation from `x-opt-delivery-time` (ANN_DELIVERY_TIME, mc.hrl).
-is_scheduled(Message) ->
-    Time = mc:get_annotation(dt, Message),
-    is_integer(Time) andalso Time > delayed_exchange_time:now().
 
 confirms(_, Open, Refused) when map_size(Open) =:= 0 -> {Refused, []};
 confirms(Client0, Open, Refused) ->

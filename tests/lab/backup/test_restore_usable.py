@@ -1,5 +1,7 @@
 """A virtual host is as usable after a restore or an import as it was before. These tests share one plain broker."""
 
+import time
+
 import pytest
 from pika.exceptions import ChannelClosedByBroker
 
@@ -9,7 +11,7 @@ from tests.lab.backup import test_restore_delivery
 from tests.lab.backup.test_message_backup import declare_delays, drain, numbered, publish
 from tests.lab.ordinary_applications import queue, to
 from tests.lab.queues.test_queue_semantics import queue_names
-from tests.lab.support.brokers import broker_image, plain_brokers
+from tests.lab.support.brokers import broker_image, broker_version, plain_brokers
 from tests.lab.test_ordinary_applications import polls
 from tests.unit.operations.backup.printed import follow
 
@@ -142,3 +144,28 @@ def test_a_budget_holds_whatever_form_an_import_gives_the_tags(team):
         queue(channel, "q")
         with pytest.raises(ChannelClosedByBroker, match="over its budget"):
             publish(channel, "q", (b"more than ten bytes" for _ in polls(60)))
+
+
+def test_messages_with_a_delivery_time_keep_it_even_beyond_a_queues_limit(team):
+    if broker_version() < (4, 4):
+        pytest.skip("RabbitMQ delays a published message only from 4.4 on")
+    bodies = numbered(12, transfer.BATCH_BYTES // 3)
+    due = time.time() + 30
+    with team.channel() as channel:
+        queue(channel, "later")
+        publish(channel, "later", bodies, **{"x-opt-delivery-time": int(1000 * due)})
+        publish(channel, "later", [b"next year"], **{"x-opt-delivery-time": int(1000 * due) + 365 * 24 * HOUR})
+        publish(channel, "later", [b"now"])
+    limit = {"pattern": "^later$", "definition": {"max-length": 5, "overflow": "reject-publish"}}
+    team.api.change("PUT", f"policies/{team.vhost}/limit", limit)
+    team.save(14)
+    team.lose()
+
+    team.run("--messages")
+
+    assert sum(team.back_up().manifest.counts.values()) == 14
+    with team.channel() as channel:
+        assert drain(channel, "later") == [b"now"]
+    assert time.time() < due, "the restore took too long to show that nothing is early"
+    assert team.received("later", 12) == bodies
+    assert sum(team.back_up().manifest.counts.values()) == 1
