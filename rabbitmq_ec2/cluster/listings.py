@@ -6,7 +6,9 @@ RabbitMQ fails to format a binding that has both arguments and a `~` in its key
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from rabbitmq_ec2.cluster.bert import Escaped
@@ -28,6 +30,7 @@ USERS_API = "message-backup-users"
 
 _SECTIONS = ("vhosts", "permissions", "topic_permissions", "parameters", "global_parameters", "policies")
 _RESOURCE = "disable_stats=true&columns=vhost,name,type,durable,auto_delete,internal,exclusive,arguments"
+_ENCODED = "Not UTF-8, base64 is: "
 _SINGULAR = {"policies": "policy", "operator-policies": "operator policy"}
 
 
@@ -120,10 +123,44 @@ def leaves(value: Any) -> Iterator[Any]:
 
 
 def flaw(item: Mapping[str, Any]) -> str | None:
+    """Why RabbitMQ's JSON listings fail on an object or misrepresent it, if they do."""
+    return breaks_listings(item) or _encoded_name(item)
+
+
+def breaks_listings(item: Mapping[str, Any]) -> str | None:
     """Why an object breaks RabbitMQ's JSON listings, if it does."""
     if item.get("arguments") and "~" in item.get("routing_key", ""):
         return TILDE
+    return _escaped(item)
+
+
+def unexportable(item: Mapping[str, Any]) -> str | None:
+    """Why JSON cannot carry an object that RabbitMQ has listed, if it cannot."""
+    return _escaped(item) or _encoded_name(item)
+
+
+def _escaped(item: Mapping[str, Any]) -> str | None:
     return next((leaf.reason for leaf in leaves(item) if isinstance(leaf, Escaped)), None)
+
+
+def _encoded_name(item: Mapping[str, Any]) -> str | None:
+    """Why an object's arguments are not the real ones, if one of their names is not UTF-8.
+
+    From 4.3.9 on, RabbitMQ lists such a name in base64 (`rabbit_misc:amqp_table/1`). A copy would have that text.
+    """
+    pending = [item.get("arguments")]
+    while pending:
+        value = pending.pop()
+        if isinstance(value, list):
+            pending += value
+        elif isinstance(value, dict):
+            pending += value.values()
+            for name in value:
+                if isinstance(name, str) and name.startswith(_ENCODED):
+                    with suppress(ValueError):  # a client has chosen this very text
+                        raw = base64.b64decode(name.removeprefix(_ENCODED))
+                        return f"{raw.decode(errors='backslashreplace')} is not UTF-8"
+    return None
 
 
 def describe(kind: str, item: Mapping[str, Any]) -> str:

@@ -8,7 +8,6 @@ from typing import Any, Callable
 
 from rabbitmq_ec2.cluster import listings
 from rabbitmq_ec2.cluster.backup.findings import DEFINITION, Finding
-from rabbitmq_ec2.cluster.bert import Escaped
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.cluster.limits import DISCARD, FILTER, HOLDING_QUEUES
@@ -106,9 +105,9 @@ def _without_plugin(broker: Broker) -> Item:
     for section in IDENTITY:
         items, found[section] = found[section], []
         for item in items:
-            if flaw := next((leaf for leaf in listings.leaves(item) if isinstance(leaf, Escaped)), None):
+            if flaw := listings.unexportable(item):
                 names = (item[field] for field in ("name", "user", "source", "destination") if field in item)
-                missing.append((item.get("vhost", ""), f"{section}: {' '.join(names)}", flaw.reason))
+                missing.append((item.get("vhost", ""), f"{section}: {' '.join(names)}", flaw))
             else:
                 found[section].append(item)
     found["findings"] = [
@@ -119,14 +118,18 @@ def _without_plugin(broker: Broker) -> Item:
 
 def identity(section: str, item: Item) -> str:
     """Equal for two versions of one object, if both or neither came from the plugin. Otherwise use Index."""
-    types = [item[TABLE]] if section == "bindings" and TABLE in item else []
-    return json.dumps([section, *(item[field] for field in IDENTITY[section]), *types], sort_keys=True)
+    fields = [TABLE if field == "arguments" and TABLE in item else field for field in IDENTITY[section]]
+    return json.dumps([section, *(item[field] for field in fields)], sort_keys=True)
 
 
 def same(one: Item, other: Item) -> bool:
-    """Whether two objects are equal. The types of arguments count only if both have them."""
-    has_types = TABLE in one and TABLE in other
-    return _untyped(one) == _untyped(other) and (not has_types or one[TABLE] == other[TABLE])
+    """Whether two objects are equal. The types of arguments count only if both have them.
+
+    The tables then decide alone, because RabbitMQ 4.3.9 has changed how it shows a name that is not UTF-8.
+    """
+    if TABLE in one and TABLE in other:
+        return _untyped(one) | {"arguments": one[TABLE]} == _untyped(other) | {"arguments": other[TABLE]}
+    return _untyped(one) == _untyped(other)
 
 
 def _untyped(item: Item) -> Item:
@@ -140,12 +143,17 @@ class Index:
         self._items: dict[str, list[Item]] = defaultdict(list)
         for section, items in definitions.items():
             for item in items:
-                self._items[identity(section, _untyped(item))].append(item)
+                for key in _keys(section, item):
+                    self._items[key].append(item)
 
     def find(self, section: str, item: Item) -> Item | None:
         """The matching object or None. Bindings that differ only in an argument's type do not match."""
-        candidates = self._items.get(identity(section, _untyped(item)), ())
+        candidates = (one for key in _keys(section, item) for one in self._items.get(key, ()))
         return next((one for one in candidates if section != "bindings" or same(one, item)), None)
+
+
+def _keys(section: str, item: Item) -> set[str]:
+    return {identity(section, item), identity(section, _untyped(item))}
 
 
 def identities(definitions: Definitions) -> set[str]:

@@ -28,7 +28,7 @@ def unlistable_warnings(broker: Broker) -> list[str]:
         f"{listings.describe(kind, item)} can break listings in the management UI and API: {flaw}"
         for kind, items in listed.items()
         for item in items
-        if (flaw := listings.flaw(item))
+        if (flaw := listings.breaks_listings(item))
     ]
     lines = [*map(listings.unlisted_text, unlisted), *lines]
     more = [f"and {len(lines) - MAX_LINES} more objects that can break listings"] if len(lines) > MAX_LINES else []

@@ -188,7 +188,9 @@ def test_an_object_that_json_cannot_carry_is_named_and_the_rest_is_saved(team):
         Nested = lists:foldl(fun(_, Table) -> [{{<<"a">>, table, Table}}] end, [], lists:seq(1, Depth)),
         {{ok, _}} = rabbit_exchange:declare(Name, direct, true, false, false, Nested, <<>>)
         end || Depth <- [40, 2000]].""")
-    team.brokers.api("PUT", f"exchanges/{team.vhost}/huge", {"type": "direct", "arguments": {"n": 10**400}})
+    # The API accepted such a number before 4.3.9.
+    team.brokers.evaluate(f"""Name = rabbit_misc:r(<<"{team.vhost}">>, exchange, <<"huge">>),
+        {{ok, _}} = rabbit_exchange:declare(Name, direct, true, false, false, [{{<<"n">>, long, {10**400}}}], <<>>).""")
 
     saved = team.definitions(team.back_up().definitions())
 

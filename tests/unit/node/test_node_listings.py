@@ -6,6 +6,7 @@ import struct
 import pytest
 
 from rabbitmq_ec2.cluster import bert, listings
+from rabbitmq_ec2.cluster.backup.definitions import IDENTITY, Index, identities, same
 from rabbitmq_ec2.cluster.broker import WITHOUT_MEMBER, Broker, quoted
 from rabbitmq_ec2.cluster.errors import ServerError
 from rabbitmq_ec2.cluster.loopback import CUT_OFF, Answer, decoded
@@ -123,3 +124,29 @@ def test_an_export_fails_rather_than_lose_the_passwords():
     failing = with_failing_export({listings.USERS_API: Answer(404, ""), "users": Answer(200, [UNHASHED])})
     with pytest.raises(ServerError, match="GET /api/definitions"):
         listings.definitions(failing)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "flaw"),
+    [
+        ({"Not UTF-8, base64 is: Y2Fm6Q==": 1}, r"caf\xe9 is not UTF-8"),
+        ({"k": [{"Not UTF-8, base64 is: Y2\nFm6Q==": 1}]}, r"caf\xe9 is not UTF-8"),
+        ({"Not UTF-8, base64 is: é": 1}, None),
+        ({"k": "Not UTF-8, base64 is: 6Q=="}, None),
+    ],
+)
+def test_an_argument_name_that_rabbitmq_shows_in_base64_cannot_be_copied_but_breaks_no_listing(arguments, flaw):
+    item = {"arguments": arguments}
+    assert (listings.flaw(item), listings.unexportable(item), listings.breaks_listings(item)) == (flaw, flaw, None)
+
+
+@pytest.mark.parametrize("section", ["queues", "bindings"])
+def test_a_backup_matches_however_its_rabbitmq_showed_an_argument_name(section):
+    fields = dict.fromkeys(IDENTITY[section], "x")
+    saved = fields | {"arguments": {"caf\U0010ffe9": None}, "table": "BGNhZulW"}
+    live = saved | {"arguments": {"Not UTF-8, base64 is: Y2Fm6Q==": None}}
+
+    assert Index({section: [live]}).find(section, saved) == live
+    assert same(saved, live)
+    assert identities({section: [saved]}) == identities({section: [live]})
+    assert not same(saved, live | {"table": "BGNhZuhW"})
