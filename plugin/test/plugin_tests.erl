@@ -131,6 +131,7 @@ a_guard_passes_on_results_that_it_does_not_know_test_() ->
               {safeguard_messages, convert, [mc_new, other, #{}]}, {safeguard_messages, from_091, [decimal, other]},
               {safeguard_messages, infer_type, [1.5]}, {safeguard_messages, infer_type, [null]},
               {safeguard_messages, encode_described, [a, b, c]},
+              {safeguard_texts, convert_to, [mc_amqp, other, #{}]}, {safeguard_texts, convert_from, [mc_amqp, [other], #{}]},
               {safeguard_messages, decode_map, [[{a, {described, b, c}}]]}, {safeguard_messages, decode_map, [other]},
               {safeguard_messages, basic_get, [a, b, c, d, e]}, {safeguard_messages, build_simple_method_frame, [1, other]},
               {safeguard_priorities, deliver, [other, msg, #{}, state]}, {safeguard_priorities, deliver, [[other], msg, #{}, state]},

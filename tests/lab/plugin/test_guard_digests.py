@@ -36,6 +36,6 @@ def test_a_version_is_compared_within_its_series_if_possible(version, nearest):
 
 @pytest.mark.parametrize("name", ["ra_directory:register_name/6", "rabbit_federation_exchange_link:terminate/2"])
 def test_a_function_with_the_same_text_has_one_digest_on_every_erlang(name):
-    """Debian compiled 4.3.6 on Erlang 29, and 4.3.9 was compiled on 27. Both functions log, and their lines or paths differ."""
+    """Debian compiled 4.3.6 on Erlang 29, and 4.3.9 was compiled on 27. Their lines or paths differ."""
     record = guard_digests.recorded()
     assert record["4.3.6"][name] == record["4.3.9"][name]

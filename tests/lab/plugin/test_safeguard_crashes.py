@@ -44,6 +44,12 @@ timer:sleep(2000).
 """
 """A replica stores its applied index with each tick. The file gets that up to 5 s later."""
 
+BREAK_FANOUT = """
+{ok, Module, Code} = compile:forms([{attribute, 0, module, rabbit_exchange_type_fanout}]),
+{module, _} = code:load_binary(Module, "", Code),
+"""
+"""Leaves the exchange type without any function, like a plugin's type with a fault."""
+
 DEAD_LETTER_WORKERS = "[Worker || {_, Worker, _, _} <- supervisor:which_children(rabbit_fifo_dlx_sup)]"
 
 
@@ -205,6 +211,20 @@ def test_a_virtual_host_can_be_deleted_on_a_node_that_has_no_retained_messages_f
         await_true(broker, 'rabbit_mqtt_retainer_sup:delete_child_for_vhost(<<"elsewhere">>) =:= ok')
         delete = 'ok = rabbit_vhost:delete(<<"elsewhere">>, <<"guest">>)'
         assert broker.evaluate(f"{delete}, {handles}.") == "true"
+
+
+def test_a_dead_letter_whose_routing_fails_leaves_its_queue_running(tmp_path):
+    with plain_brokers(broker_image(), tmp_path, count=1, cluster=22) as broker, broker.channel() as channel:
+        channel.exchange_declare("broken", "fanout", durable=True)
+        channel.queue_declare("source", durable=True, arguments={"x-dead-letter-exchange": "broken"})
+        channel.basic_publish("", "source", b"dropped")
+        before = broker.evaluate(f"{BREAK_FANOUT} pid_to_list(whereis('%2F_source')).")
+
+        channel.basic_reject(channel.basic_get("source")[0].delivery_tag, requeue=False)
+
+        await_true(broker, "is_binary(maps:get(problem, plugin_parts:status()))")
+        assert "dropped an at-most-once dead letter" in broker.api("GET", "plugin-status")[0]["problem"]
+        assert broker.evaluate("pid_to_list(whereis('%2F_source')).") == before
 
 
 @pytest.mark.expects_crash(process="%2F_payments", reason="erlang.start_timer", loops=True)

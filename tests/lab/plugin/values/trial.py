@@ -59,6 +59,11 @@ class Trial:
         self.outcomes, self.failures = {}, []
         self.log = (broker.root / "srv/1/output").open(errors="replace")
 
+    def forget(self):
+        """Discard the results and the log so far."""
+        self.outcomes, self.failures = {}, []
+        self.log.read()
+
     def run(self, cases):
         """Ends early if the other team is harmed: every later case would fail."""
         with self.other.client("amqp091") as connection:
@@ -97,7 +102,7 @@ class Trial:
             outcome = "refused"
         except BrokenError as error:
             outcome = "refused"
-            if not upstream.is_refusal(what, error):
+            if not self.is_refusal(what, error):
                 problems.append(str(error))
         time.sleep(LOGGING if problems else 0)  # the broker answers before it logs
         problems += self.crashes()
@@ -106,6 +111,16 @@ class Trial:
         if not isinstance(what, str):
             self.outcomes[what] = "failed" if problems else outcome
         return bool(problems)
+
+    def is_refusal(self, what, error):
+        if upstream.is_refusal(what, error, ""):
+            return True
+
+        time.sleep(LOGGING)
+        position = self.log.tell()
+        logged = self.log.read()
+        self.log.seek(position)
+        return upstream.is_refusal(what, error, logged)
 
     def fail(self, what, why):
         self.failures.append(f"{what}\n{why}")

@@ -16,7 +16,7 @@ class Refusal(NamedTuple):
 
     case: str
     error: str
-    """What the sender gets."""
+    """What the sender gets, and then what the broker logs: RabbitMQ 4.3.9 tells a client no details."""
     crash: Pattern | None = None
     """The crash report, if there is one."""
 
@@ -84,6 +84,8 @@ REFUSALS = (
         "Streams: the connection is closed",
         Pattern("rabbit_stream_reader", "rabbit_stream_manager:stream_queue_arguments"),
     ),
+    # Further routing keys as text, where AMQP 0-9-1 requires a list.
+    Refusal(r"stomp\|header\|B?CC\|", "Stomp12: .*Processing error.*unacceptable_type_in_header"),
     # A maximum age that is not text.
     Refusal(
         r"http\|policy\|max-age\|(?!text )",
@@ -117,5 +119,9 @@ JSON_LISTING = Pattern("cowboy_stream_h", "invalid_byte")
 CRASHES = [JSON_LISTING, *(refusal.crash for refusal in REFUSALS if refusal.crash)]
 
 
-def is_refusal(case, error):
-    return any(re.match(one.case, str(case)) and re.match(one.error, str(error), re.DOTALL) for one in REFUSALS)
+_LINE_START = re.compile(r"^\S+ \S+ \[\w+\] <[\d.]+> ", re.MULTILINE)
+
+
+def is_refusal(case, error, log):
+    text = f"{error}\n{_LINE_START.sub('', log)}"
+    return any(re.match(one.case, str(case)) and re.match(one.error, text, re.DOTALL) for one in REFUSALS)
