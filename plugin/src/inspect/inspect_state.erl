@@ -6,7 +6,7 @@
 -include_lib("rabbit_common/include/resource.hrl").
 -export([ask/4]).
 %% For Ra
--export([answer/3]).
+-export([answer/4]).
 -export_type([state/0, summary/0, entries/0]).
 
 %% Positions in #rabbit_fifo{}.
@@ -33,22 +33,24 @@
 -spec ask({atom(), node()}, rabbit_amqqueue:name(), question(), timeout()) ->
           {ok, non_neg_integer(), summary() | entries()} | {error, unreadable | unavailable}.
 ask(Replica, QName, Question, Timeout) ->
-    try ra:local_query(Replica, {?MODULE, answer, [QName, Question]}, Timeout) of
+    try ra:local_query(Replica, {?MODULE, answer, [QName, Question], [with_context]}, Timeout) of
         {ok, {{Index, _}, {ok, Answer}}, _} -> {ok, Index, Answer};
         {ok, _, _} -> {error, unreadable};
         _ -> {error, unavailable}
     catch exit:_ -> {error, unavailable}
     end.
 
--spec answer(rabbit_amqqueue:name(), question(), tuple()) -> {ok, summary() | entries()} | unreadable.
-answer(#resource{} = QName, Question, Queue) ->
+%% A queue keeps its state version until all its replicas are on the newer RabbitMQ series.
+-spec answer(rabbit_amqqueue:name(), question(), #{machine_version := non_neg_integer(), _ => _}, tuple()) ->
+          {ok, summary() | entries()} | unreadable.
+answer(#resource{} = QName, Question, #{machine_version := Version}, Queue) ->
     try
         %% A replica can belong to another team's queue of the same internal name.
         QName = element(3, element(?CONFIG, Queue)),
 
         %% With a layout that has changed, the parts would not add up.
         Parts = parts(Queue),
-        Total = rabbit_fifo:query_messages_total(Queue),
+        Total = (rabbit_fifo:which_module(Version)):query_messages_total(Queue),
         Total = lists:sum([Count || {_, Count, _} <- Parts]),
 
         {ok, select(Question, Parts, Queue)}

@@ -27,6 +27,20 @@ pytestmark = pytest.mark.lab
 HOUR = 3_600_000
 ALL = dict.fromkeys(("configure", "write", "read"), ".*")
 
+IN_EACH_STATE_VERSION = """
+QName = rabbit_misc:r(<<"/">>, queue, <<"q">>),
+Msg = mc:prepare(store, element(2, mc_amqpl:message(QName, <<>>, rabbit_basic:build_content(
+    rabbit_basic:properties([]), <<"body">>)))),
+lists:usort([begin
+    Machine = rabbit_fifo:which_module(Version),
+    Meta = #{index => 1, term => 1, system_time => 0, machine_version => Version, reply_mode => await_consensus},
+    Empty = Machine:init(#{name => q, queue_resource => QName, created => 0}),
+    Queue = element(1, Machine:apply(Meta, Machine:make_enqueue(undefined, undefined, Msg), Empty)),
+    inspect_state:answer(QName, {window, 0, 10}, Meta, Queue) =:= {ok, [{ready, <<1:64, 0:64>>}]}
+end || Version <- lists:seq(8, rabbit_fifo:version())]).
+"""
+"""Whether a queue with one message is readable, from the state version of RabbitMQ 4.3 on."""
+
 
 class Team:
     """A virtual host with a user of the same name, and a read-only user."""
@@ -144,6 +158,10 @@ def test_each_state_is_shown_and_found(team, channel):
 
     [retried] = team.look("--id", "jobs-1")["messages"]
     assert datetime.fromisoformat(retried["due"]).timestamp() == pytest.approx(time.time() + 3600, abs=60)
+
+
+def test_a_queue_is_readable_before_and_after_its_state_is_upgraded(broker):
+    assert broker.evaluate(IN_EACH_STATE_VERSION) == "[true]"
 
 
 def test_a_delayed_exchange_shows_the_messages_that_are_due_first(team, channel):
