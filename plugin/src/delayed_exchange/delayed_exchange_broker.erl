@@ -11,6 +11,7 @@
 -behaviour(rabbit_channel_interceptor).
 -compile(nowarn_conflicting_behaviours). % two of them define description/0
 -include_lib("rabbit_common/include/rabbit.hrl").
+-include_lib("rabbit_common/include/rabbit_framing.hrl").
 -include_lib("rabbit/include/mc.hrl").
 
 %% Exchange type
@@ -182,7 +183,7 @@ with_mandatory_flag(Protocol, Msg) ->
         false -> Msg
     end.
 
-has_delay_header(Msg) -> try mc:x_header(<<"x-delay">>, Msg) =/= undefined catch error:_ -> true end.
+has_delay_header(Msg) -> try delay_header(Msg) =/= undefined catch error:_ -> true end.
 
 init(_) -> undefined.
 %% RabbitMQ uses this list to find interceptors that change the same method. This one changes none.
@@ -413,15 +414,25 @@ annotation_value(Property) when is_float(Property) -> {double, Property};
 annotation_value(Property) when is_integer(Property), Property >= 1 bsl 63 -> {ulong, Property};
 annotation_value(Property) -> Property.
 
-%% Without the safeguards, RabbitMQ cannot read a decimal or the float of a `modified` outcome in this way.
+%% RabbitMQ hides a decimal. Without the safeguards, 4.3.6 fails on one, and on the float of a `modified` outcome.
 delay_header(Msg) ->
-    try mc:x_header(<<"x-delay">>, Msg)
+    try mc:x_header(<<"x-delay">>, Msg) of
+        undefined -> decimal_delay(Msg);
+        Header -> Header
     catch error:_ ->
         case mc:routing_headers(Msg, [x_headers]) of
             #{<<"x-delay">> := {_, _} = Decimal} -> {decimal, Decimal};
             #{<<"x-delay">> := Value} -> {double, Value}
         end
     end.
+
+decimal_delay({mc, mc_amqpl, Content, _}) ->
+    case rabbit_binary_parser:ensure_content_decoded(Content) of
+        #content{properties = #'P_basic'{headers = [_ | _] = Headers}} ->
+            case rabbit_misc:table_lookup(Headers, <<"x-delay">>) of {decimal, _} = Decimal -> Decimal; _ -> undefined end;
+        _ -> undefined
+    end;
+decimal_delay(_) -> undefined.
 
 %% A worker of release 0.4 drops a message whose delay it cannot read. While one may run, such a message is not delayed.
 is_delayed(Msg) ->

@@ -125,4 +125,5 @@ def test_a_stream_keeps_decimals_as_exact_text_and_all_else_that_it_can_express(
         channel.basic_publish("", "log", b"body", sent)
         _, _, got, body = receive(channel, "log", **{"x-stream-offset": "first"})
     assert (body, got.message_id, got.app_id) == (b"body", sent.message_id, "shop")
+    assert got.headers.pop("x-amqp-1.0-footer", "no") == "no"  # some versions cannot express it
     assert got.headers == {"price": "-12.05", "x-prices": ["0.001"], "mine": 7, "x-stream-offset": 0}
