@@ -137,6 +137,8 @@ def dead(given: Any) -> int:
             print("", *described(letter), sep="\n")
     else:
         _print_groups(outcome)
+    for note in outcome.notes:
+        print(f"note: {printable(note)}", file=sys.stderr)
     return DONE
 
 

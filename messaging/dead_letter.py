@@ -91,6 +91,14 @@ def with_route(properties: Any, letter: DeadLetter) -> Any:
     return routed
 
 
+def is_scheduled(properties: Any) -> bool:
+    """Whether a quorum queue of RabbitMQ 4.4 may hold the message back."""
+    due = (properties.headers or {}).get("x-opt-delivery-time")
+    if isinstance(due, datetime):  # AMQP 0-9-1 timestamps are in seconds
+        return due.replace(tzinfo=due.tzinfo or UTC) > datetime.now(UTC)
+    return isinstance(due, int) and due > 1000 * datetime.now(UTC).timestamp()
+
+
 def origin(queue: str, reason: str) -> str:
     """In words."""
     return f"from {queue}, {reason}" if queue else "published here directly"

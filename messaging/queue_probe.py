@@ -20,6 +20,10 @@ DIFFERENCE = re.compile(
 )
 """How RabbitMQ refuses a declaration (`equivalence_fail`, rabbit_misc.erl)."""
 
+IF_NONE_DELAYED = "x-if-none-delayed"
+DELAYED = re.compile(r"PRECONDITION_FAILED - (?P<count>\d+) delayed messages ")
+"""How the plugin refuses a passive declaration with that argument (quorum_compat_delayed.erl). RabbitMQ ignores it."""
+
 
 @contextmanager
 def answered(connection: Any) -> Iterator[None]:
@@ -44,6 +48,20 @@ def disconnect(connection: Any) -> None:
             connection.close()
 
 
+def count_delayed(connection: Any, queue: str) -> int:
+    """The messages that wait for a retry or their delivery time. 0 on a broker without this project's plugin."""
+    with answered(connection):
+        channel = connection.channel()
+        try:
+            channel.queue_declare(queue, passive=True, arguments={IF_NONE_DELAYED: True})
+        except ChannelClosedByBroker as refusal:
+            if found := DELAYED.match(str(refusal.reply_text)):
+                return int(found["count"])
+            raise
+        channel.close()
+    return 0
+
+
 class QueueProbe:
     """Asks on a connection of its own, which a refusal can close without requeueing any dead letter."""
 
@@ -56,6 +74,11 @@ class QueueProbe:
         """Ready messages and consumers. Raises ChannelClosedByBroker if the queue is missing or not the user's."""
         declared = self._declare(queue, passive=True)
         return declared.message_count, declared.consumer_count
+
+    def delayed(self, queue: str) -> int:
+        """See `count_delayed`. Raises as `counts` does."""
+        self._connection = self._connection or pika.BlockingConnection(self._parameters)
+        return count_delayed(self._connection, queue)
 
     def arguments(self, queue: str) -> dict[str, Any] | None:
         """Of an existing durable queue, which each refused declaration names one of. None if the broker does not."""

@@ -29,7 +29,7 @@ class Obstacle(Enum):
     FULL = "queue {} refuses: it is full"
     UNAVAILABLE = "queue {} does not answer"
     ALARM = "the broker has a memory or disk alarm"
-    ELSEWHERE = "another consumer of the dead-letter queue has it"
+    ELSEWHERE = "another consumer of the dead-letter queue has it, or it waits there for a retry or its delivery time"
     EXPIRING = (
         "it could expire in queue {}: start that queue's usual consumer, or accept the loss with --force. If it is a "
         "retry loop's wait queue, check that the queues behind it have room, and force only its messages"
@@ -106,7 +106,7 @@ class Target:
         self._probe = probe
         self._queue = queue
         self._limits = Limits()
-        self._ready = 0
+        self._ready = self._delayed = 0
         self._free_messages = self._free_bytes = math.inf
 
         try:
@@ -117,11 +117,11 @@ class Target:
             elif not force:
                 self.obstacle = Obstacle.UNREADABLE
 
-    def admit(self, size: int) -> None:
-        """Reserve space for a message of so many bytes, or set `obstacle`."""
+    def admit(self, size: int, *, is_scheduled: bool = False) -> None:
+        """Reserve space for a message of so many bytes, or set `obstacle`. No consumer takes a scheduled one yet."""
         if self._free_messages < 1 or self._free_bytes < size:
             self.obstacle = self.obstacle or Obstacle.FULL
-        elif not self.is_paced:
+        elif is_scheduled or not self.is_paced:
             self._free_messages -= 1
             self._free_bytes -= size
 
@@ -156,7 +156,11 @@ class Target:
         self.unconsumed = None if consumers else limits
         self.is_paced = bool(consumers) and (has_ttl or not limits.is_complete)
 
-        waiting = 0 if self.is_paced else self._ready
+        # Delayed messages count toward a queue's limits, but not as ready.
+        if min(limits.length, limits.size) < math.inf:
+            self._delayed = self._probe.delayed(self._queue)
+
+        waiting = self._delayed + (0 if self.is_paced else self._ready)
         self._free_messages = limits.length - waiting
         if limits.size < math.inf and not limits.overflow.startswith("reject-publish"):
             self._free_bytes = limits.size
@@ -193,7 +197,7 @@ class Target:
             return publish()
 
         ready, _ = self._probe.counts(self._queue)
-        return Obstacle.FULL if ready >= self._limits.length else publish()
+        return Obstacle.FULL if ready + self._delayed >= self._limits.length else publish()
 
     def _is_empty_by(self, deadline: float) -> bool:
         while self._probe.counts(self._queue)[0] and time.monotonic() < deadline:

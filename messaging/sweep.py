@@ -16,13 +16,13 @@ from typing import Any
 import pika
 from pika.exceptions import AMQPError, NackError, UnroutableError
 
-from messaging.dead_letter import DeadLetter, read, revived, with_route
+from messaging.dead_letter import DeadLetter, is_scheduled, read, revived, with_route
 from messaging.errors import MessagingError, UnavailableError
 from messaging.message import SHORT_STRING
 from messaging.own_retries import may_be_retried
 from messaging.properties import encoding_problem
 from messaging.queue_pages import WINDOW, Delivered, QueuePages
-from messaging.queue_probe import QueueProbe, answered, disconnect
+from messaging.queue_probe import QueueProbe, answered, count_delayed, disconnect
 from messaging.replay_target import PACED, Limits, Obstacle, Target
 from messaging.retry_loop import BYPASSED, NEEDS_CONSUMER, WOULD_BLOCK, past_wait_queue
 from messaging.terminal import printable
@@ -33,6 +33,7 @@ DRY_RUN_LOOKS_AT = 10_000
 """Messages, at most: a dry run fetches them and gives them back."""
 
 CHANGED = "the selected messages are not those of the dry run"
+HELD_BACK = "{} messages wait for a retry or their delivery time, and were left alone: repeat when they are due"
 NEEDS_ROUTING = (
     "it is a delayed message without a route, which only "
     "`rabbitmq-ec2 dead-letters replay VHOST --unroutable --env ENV` can send, with the plugin's backup part"
@@ -136,7 +137,11 @@ class Sweep:
         return self._outcome
 
     def _sweep(self, pages: QueuePages) -> None:
-        self._outcome.waiting = pages.waiting
+        delayed = count_delayed(self._connection, self._queue)
+        self._outcome.waiting = pages.waiting + delayed
+        if delayed:
+            self._note(HELD_BACK.format(delayed))
+
         for page in pages:
             for message in page:
                 self._consider(message, pages)
@@ -215,7 +220,7 @@ class Sweep:
         if target.obstacle is not Obstacle.MISSING:
             self._selected += 1
 
-        target.admit(len(message.body) + sum(map(len, properties.encode())))
+        target.admit(len(message.body) + sum(map(len, properties.encode())), is_scheduled=is_scheduled(properties))
         if self._applies and not target.obstacle:
             target.send(
                 lambda: self._publish(pages.channel, queue, message.body, properties),

@@ -99,6 +99,7 @@ check_deletion(QName, false) ->
 
 %% Prepares a declaration that the user is permitted to make, and returns it with the arguments to use.
 declare(Declare, QName) ->
+    quorum_compat_delayed:check(Declare, QName),
     quorum_compat_lease:renew(QName),
     case creates_quorum_queue(Declare, QName) of
         true -> Declare#'queue.declare'{arguments = arguments(QName, Declare#'queue.declare'.arguments)};

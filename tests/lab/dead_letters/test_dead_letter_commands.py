@@ -44,10 +44,12 @@ from tests.lab.queues.combinations.letter_tools import (
     ready,
     with_queue,
 )
+from tests.lab.queues.test_queue_semantics import eventually
 
 pytestmark = pytest.mark.lab
 
 CLUSTERS = (84, 85)
+SLOW_RETRY = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 3_600_000}
 PARTS = {
     "amqp091": {"header": {"own": "1"}, "property": {"message-id": "m", "expiration": "600000", "priority": b"\7"}},
     "amqp10": {
@@ -101,6 +103,47 @@ def test_a_replay_pushes_nothing_out_of_a_drop_head_queue(tool, channel, kind):
 
     assert ids(drained(channel, "orders")) == ["live"] * 5 + names[:5]
     assert sorted(ids(drained(channel, DEAD_LETTER)), key=int) == names[5:]
+
+
+def delay_first(channel, queue, count):
+    """Returns so many ready messages to a queue that delays its retries."""
+    tags = [channel.basic_get(queue)[0].delivery_tag for _ in range(count)]
+    channel.basic_nack(tags[-1], multiple=True)
+
+
+def await_delayed(tool, queue, count):
+    with closing(QueueProbe(tool.parameters())) as probe:
+        eventually(lambda: probe.delayed(queue) == count)
+
+
+@only("operator ours", "library ours")
+def test_a_replay_counts_the_delayed_messages_of_a_drop_head_queue(tool, channel):
+    names = letters(channel, 10, {"x-max-length": 10, "x-overflow": "drop-head", **SLOW_RETRY})
+    for _ in range(6):
+        channel.basic_publish("", "orders", b"")
+    delay_first(channel, "orders", 6)
+    await_delayed(tool, "orders", 6)
+
+    for apply in (False, True):
+        assert tool(Act.REPLAY, apply=apply, **polled(tool)).left == {"queue orders refuses: it is full": 6}
+
+    assert ids(drained(channel, "orders")) == names[:4]
+    assert ids(drained(channel, DEAD_LETTER)) == names[4:]
+
+
+@only("operator ours", "library ours")
+def test_a_purge_counts_and_reports_the_letters_that_wait_for_a_retry(tool, channel):
+    channel.queue_delete(DEAD_LETTER)
+    channel.queue_declare(DEAD_LETTER, durable=True, arguments=SLOW_RETRY)
+    channel.queue_bind(DEAD_LETTER, DEAD_LETTER)
+    letters(channel, 3)
+    delay_first(channel, DEAD_LETTER, 3)
+    await_delayed(tool, DEAD_LETTER, 3)
+
+    outcome = purge(tool)
+
+    assert (outcome.waiting, outcome.counts.total()) == (3, 0)
+    assert "for a retry or" in " ".join([*outcome.left, *outcome.notes])
 
 
 @pytest.mark.parametrize("kind", ["quorum", "classic"])
@@ -331,8 +374,9 @@ def test_the_api_refuses_an_incomplete_request(ours):
 
 
 @only("operator ours")
-def test_the_administrator_needs_permissions_in_the_virtual_host(tool, channel, run):
-    letters(channel, 2)
+def test_the_administrator_needs_permissions_in_the_virtual_host(tool, run):
+    with tool.channel() as channel:  # a change of permissions can close the user's connections
+        letters(channel, 2)
     shown = tool(Act.DELETE, limit=1).selection
     path = f"permissions/{tool.vhost}/guest"
 
