@@ -1,7 +1,7 @@
-"""RabbitMQ's definitions: users and their permissions, in one file that each node imports.
+"""RabbitMQ's definitions of `administrator` and `monitoring`, which a node imports into its running broker.
 
-The file is the same, byte for byte, on all nodes, so that it makes no difference which of them imports it first, or
-last. Policies are not in it: they hold in every virtual host, and these come and go (`node/reconcile/limits.py`).
+They are the same, byte for byte, on all nodes, so that it makes no difference which of them imports them first, or
+last. Policies are not in them: they hold in every virtual host, and these come and go (`node/reconcile/limits.py`).
 """
 
 from __future__ import annotations
@@ -11,6 +11,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from rabbitmq_ec2.node.credentials.logins import Login
+
+AT_START = "{}\n"
+"""What the broker itself imports when it starts: nothing, which only keeps it from creating `guest`.
+
+From 4.3.9 on, a failed import stops the broker, and one fails if two nodes create the same user at once.
+"""
 
 VHOST = "/"
 

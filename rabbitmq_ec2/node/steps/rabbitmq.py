@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from functools import partial
-
 from rabbitmq_ec2.cluster.clock import Steady
 from rabbitmq_ec2.cluster.errors import Refusal, Unreachable
 from rabbitmq_ec2.node.credentials.handshake import refusal
@@ -15,8 +12,8 @@ from rabbitmq_ec2.node.steps import rebuild
 from rabbitmq_ec2.node.steps.attempt import Attempt
 from rabbitmq_ec2.node.steps.data_version import record_version
 from rabbitmq_ec2.node.steps.feature_flags import repair_feature_flags, save_feature_flags
-from rabbitmq_ec2.node.steps.own_users import missing_logins
-from rabbitmq_ec2.node.steps.rabbitmq_files import write_configuration, write_definitions
+from rabbitmq_ec2.node.steps.own_users import OwnUsers
+from rabbitmq_ec2.node.steps.rabbitmq_files import write_configuration
 from rabbitmq_ec2.node.steps.storage import has_no_broker_data
 from rabbitmq_ec2.node.steps.unsynced_files import remove_unwritten
 
@@ -39,10 +36,7 @@ def rabbitmq(boot: Attempt) -> None:
     """Waits for this node's HTTP API. Only a new broker waits for other nodes. Raises NotYet after LIMIT_SECONDS."""
     host = boot.host
     owner = account("rabbitmq")
-    # An existing cluster has its users, and may revoke one while this broker starts.
-    is_new_cluster = has_no_broker_data(host) and not boot.rebuild
-    secrets = boot.secrets if is_new_cluster else replace(boot.secrets, users={})
-    changed = write_configuration(host, secrets, owner, boot.plugin.name if boot.has_plugin else None)
+    changed = write_configuration(host, boot.secrets, owner, boot.plugin.name if boot.has_plugin else None)
     boot.certificates.for_rabbitmq(Account(0, owner.gid))
     if changed and host.services.state(RABBITMQ) == "active":
         boot.report.note(
@@ -65,9 +59,8 @@ def rabbitmq(boot: Attempt) -> None:
         remove_unwritten(host.paths.rabbitmq_data / host.member)
     host.services.start(RABBITMQ)
     boot.wait_for("RabbitMQ", _Start(boot).missing, limit=LIMIT_SECONDS, interval=0.5, state="booting")
-    write_definitions(host, {}, account("rabbitmq"))
-    missing = partial(missing_logins, host, boot.secrets.users)
-    boot.wait_for("the logins", missing, limit=LIMIT_SECONDS, interval=1, state="booting")
+    own_users = OwnUsers(host, boot.secrets.users)
+    boot.wait_for("the logins", own_users.missing, limit=LIMIT_SECONDS, interval=1, state="booting")
     if boot.rebuild:
         rebuild.demand_company(host)
     if boot.has_plugin:
@@ -110,7 +103,7 @@ class _Start:
         """None once the broker serves."""
         serves = self._broker.serves(self._boot.host.cluster.health_check_path)
         save_feature_flags(self._boot.host)  # during the start too, which writes them first
-        # Before 4.1.1 the health check is the UI's page, which is up before the broker has imported its users.
+        # Before 4.1.1 the health check is the UI's page, which is up before the broker has started.
         if serves and self._services.state(RABBITMQ) == "active":
             return None
         restarts = self._services.restarts(RABBITMQ) - self._before

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from pathlib import Path
 
 from rabbitmq_ec2.cluster.configuration import Cluster
 from rabbitmq_ec2.cluster.migration_plugins import PLUGINS, lent, permanent
 from rabbitmq_ec2.cluster.protocols import MQTT, enabled
 from rabbitmq_ec2.node.credentials import logins
-from rabbitmq_ec2.node.credentials.logins import Login, Secrets
+from rabbitmq_ec2.node.credentials.logins import Secrets
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.machine.files import ROOT, Account, directory, write
 from rabbitmq_ec2.node.machine.services import RABBITMQ
@@ -26,7 +26,7 @@ _HEADER = "# Generated at boot by rabbitmq-node; see rabbitmq.conf for everythin
 def write_configuration(host: Host, secrets: Secrets, account: Account, delayed_plugin: str | None) -> bool:
     """Write all files. Returns whether one of them changed.
 
-    A running broker keeps its cookie and its users: a rotation changes those without a restart.
+    A running broker keeps its cookie: a rotation changes that without a restart.
     """
     group = Account(0, account.gid)
     etc, source, cluster = host.paths.rabbitmq_etc, host.paths.bundle / "rabbitmq", host.cluster
@@ -44,6 +44,7 @@ def write_configuration(host: Host, secrets: Secrets, account: Account, delayed_
     of_the_series = "before-4.3.conf" if cluster.may_have_mnesia else "from-4.3.conf"
     changed += [
         write(etc / "conf.d/50-series.conf", (source / of_the_series).read_text(), owner=ROOT),
+        write(etc / "definitions.json", definitions.AT_START, owner=ROOT),
         write(etc / "enabled_plugins", plugins),
         write(etc / "rabbitmq-env.conf", variables, owner=ROOT),
         write(etc / "conf.d/90-node.conf", node_config(cluster, host.node)),
@@ -53,20 +54,9 @@ def write_configuration(host: Host, secrets: Secrets, account: Account, delayed_
     if cluster.prometheus:
         changed.append(write(etc / "conf.d/60-prometheus.conf", (source / "prometheus.conf").read_text()))
     if host.services.state(RABBITMQ) not in ("active", "activating"):
-        changed.append(write_definitions(host, secrets.users, account))
         write(host.paths.erlang_cookie, secrets.erlang_cookie.value, mode=0o400, owner=account)
         logins.store_version(host.paths, "erlang_cookie", secrets.erlang_cookie.version)
     return any(changed)
-
-
-def write_definitions(host: Host, users: Mapping[str, Login], account: Account) -> bool:
-    """`definitions.json`, which the broker imports at every start. Returns whether it changed.
-
-    It holds the users for a new cluster's first start only. A broker that starts later would bring back passwords
-    that have been replaced since.
-    """
-    content = definitions.render(users)
-    return write(host.paths.rabbitmq_etc / "definitions.json", content, mode=0o640, owner=Account(0, account.gid))
 
 
 def node_config(cluster: Cluster, node: str = "") -> str:

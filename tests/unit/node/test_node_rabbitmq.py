@@ -112,7 +112,6 @@ def test_configuration_is_written_once_and_with_the_right_modes(world: World) ->
     assert write(world)
     assert not write(world)
     etc = world.paths.rabbitmq_etc
-    assert mode_of(etc / "definitions.json") == "0o640"
     assert mode_of(world.paths.rabbitmq_home / ".erlang.cookie") == "0o400"
     assert (world.paths.rabbitmq_home / ".erlang.cookie").read_text() == COOKIE.value
     for name in ("rabbitmq.conf", "advanced.config", "rabbitmq-env.conf", "distribution.config"):

@@ -5,8 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from rabbitmq_ec2.cluster.commands import Result
 from rabbitmq_ec2.cluster.consul import gossip_config
 from rabbitmq_ec2.cluster.errors import Refusal
+from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.node.credentials import logins
 from rabbitmq_ec2.node.machine.services import RABBITMQ
 from rabbitmq_ec2.node.steps.consul import consul
@@ -84,35 +86,38 @@ def test_nothing_secret_is_in_arguments_logs_or_files_that_others_can_read(
         assert secret not in readable_by_others(world.paths.root)
 
 
-def test_a_broker_that_is_restarted_later_imports_no_old_password(world: World) -> None:
+def test_a_starting_broker_imports_nothing(world: World) -> None:
     world.cluster_runs(*cluster_of("local").node_names)
     world.loopback.on("GET /v1/status/leader", "10.77.1.5:8300")
     definitions, imported = world.paths.rabbitmq_etc / "definitions.json", []
-    world.systemd.on_start["rabbitmq-server.service"] = lambda: imported.append(json.loads(definitions.read_text()))
-    context = world.boot()
-    rabbitmq(context)
-    assert [user["name"] for user in imported[0]["users"]] == ["administrator", "monitoring"]
-    left = json.loads(definitions.read_text())
-    assert (left["users"], left["vhosts"]) == ([], imported[0]["vhosts"])
-    rabbitmq(context)  # the boot is tried again while the broker runs
-    assert json.loads(definitions.read_text()) == left
+    world.systemd.on_start[RABBITMQ] = lambda: imported.append(json.loads(definitions.read_text()))
+    rabbitmq(world.boot())
+    assert imported == [{}]
 
 
-def test_the_users_stay_in_the_file_until_a_broker_whose_page_is_up_has_imported_them(world: World) -> None:
+@pytest.mark.parametrize("failures", [0, 3])
+def test_a_new_cluster_gets_both_users_although_imports_fail_halfway(world: World, failures: int) -> None:
     world.cluster_runs(*cluster_of("local").node_names)
     world.loopback.on("GET /v1/status/leader", "10.77.1.5:8300")
-    context, systemd, imported = world.boot(), world.systemd, []
-    services, sleep = context.host.services, world.clock.sleep
+    tags, permitted, codes = {}, set(), [70] * failures
 
-    def finish_starting(seconds: float) -> None:
-        if systemd.states.get(RABBITMQ) == "activating":
-            imported.extend(json.loads((world.paths.rabbitmq_etc / "definitions.json").read_text())["users"])
-            systemd.states[RABBITMQ] = "active"
-        sleep(seconds)
+    def whoami(_):
+        name = world.loopback.logins[-1][0]
+        return Answer(200, {"tags": tags[name]}) if name in tags else Answer(401, {})
 
-    services.start, world.clock.sleep = lambda unit: systemd.states.update({unit: "activating"}), finish_starting
-    rabbitmq(context)
-    assert [user["name"] for user in imported] == ["administrator", "monitoring"]
+    def import_file(call):
+        document = json.loads(Path(call[2]).read_text())
+        tags.update({user["name"]: user["tags"] for user in document["users"]})
+        if codes:
+            return Result(codes.pop(), "timeout")
+        permitted.update(one["user"] for one in document["permissions"])
+        return Result(0, "")
+
+    world.loopback.answers["GET /api/whoami"] = whoami
+    world.programs.react("rabbitmqctl", "import_definitions", reaction=import_file)
+    rabbitmq(world.boot())
+    assert permitted == {"administrator", "monitoring"}
+    assert not (world.paths.rabbitmq_etc / "login.json").exists()
 
 
 def test_printing_credentials_shows_no_secret() -> None:

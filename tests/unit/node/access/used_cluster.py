@@ -125,9 +125,9 @@ class UsedCluster(Cluster):
 
     def _import(self, file):
         document = json.loads(Path(file).read_text())
-        for user in document["users"]:
+        for user in document.get("users", ()):
             self.objects[f"users/{user['name']}"] = user
-        for one in document["permissions"]:
+        for one in document.get("permissions", ()):
             self.objects[f"permissions/{quoted(one['vhost'])}/{one['user']}"] = one
         return Result(0, "")
 
