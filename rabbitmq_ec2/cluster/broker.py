@@ -235,7 +235,23 @@ class Broker:
     def grow(self, node: str) -> None:
         """Give every quorum queue a member on `node`. Needs an administrator."""
         body = {"strategy": "all", "vhost_pattern": ".*", "queue_pattern": ".*"}
-        self.change("POST", f"queues/quorum/replicas/on/{quote(node)}/grow", body, timeout=60)
+        try:
+            self.change("POST", f"queues/quorum/replicas/on/{quote(node)}/grow", body, timeout=60)
+        except ServerError:
+            # Before 4.4.2, that stops at a queue whose name and virtual host exceed 255 bytes together.
+            self._grow_one_by_one(node)
+
+    def _grow_one_by_one(self, node: str) -> None:
+        """Raises the first refusal after it has tried every queue. It gives up if the broker does not answer."""
+        refusals = []
+        for queue in self.quorum_queues():
+            if queue.members and node not in queue.members:
+                path = f"queues/quorum/{quoted(queue.vhost)}/{quoted(queue.name)}/replicas/add"
+                answer = self._request("POST", f"/api/{path}", body={"node": node}, timeout=60)
+                if answer.status not in (200, 201, 204):
+                    refusals.append(_refusal("POST", path, answer))
+        if refusals:
+            raise refusals[0]
 
     def rebalance(self) -> None:
         """Start spreading queue leaders over the nodes, in the background. Needs an administrator."""

@@ -13,7 +13,7 @@ import pika
 import pika.data
 from pika.exceptions import AMQPChannelError, AMQPConnectionError, AMQPError
 
-from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.cluster.errors import Rejected, Unreachable
 from rabbitmq_ec2.drills.crashes import Pattern
 
 FAR_TIMER = Pattern("ra_server_proc", "erlang.start_timer.*ra_server", loops=True)
@@ -171,7 +171,8 @@ class OddObjects(ExitStack):
         self.call("exchange_declare", "latin", durable=True, arguments={LATIN_1: "yes"})
         self.call("queue_bind", "latin", "amq.headers", "", {LATIN_1: "yes"})
         self.call("queue_bind", "latin", "amq.match", "a~b", {"k": 1})
-        self.put("queues", LATIN_1, {"durable": True, "arguments": {"x-queue-type": "classic"}})
+        with suppress(Rejected):  # from 4.3.9 on
+            self.put("queues", LATIN_1, {"durable": True, "arguments": {"x-queue-type": "classic"}})
         policy = {"pattern": "^latin$", "definition": {"max-length": 5}, "priority": 0, "apply-to": "queues"}
         self.put("policies", LATIN_1, policy)
         self.put("parameters/operator_policy", LATIN_1, {"value": policy})

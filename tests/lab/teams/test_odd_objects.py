@@ -31,7 +31,7 @@ from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
 from rabbitmq_ec2.operations.status.unlistable import unlistable_warnings
 from tests.lab.migration_rehearsal import side_of
 from tests.lab.odd_objects import LATIN_1, UNLISTABLE, Field, OddObjects, sized, typed_fields
-from tests.lab.support.brokers import AMQP, API, broker_image, plain_brokers
+from tests.lab.support.brokers import AMQP, API, broker_image, broker_version, plain_brokers
 from tests.lab.test_rotation import until
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.expects_crash(*UNLISTABLE)]
@@ -147,6 +147,24 @@ def test_the_agent_the_drain_check_and_status_work_beside_any_objects(cluster, s
         assert_drafts(cluster, tmp_path)
 
 
+@pytest.mark.expects_crash(process="request_process|cowboy_stream_h", reason="too_long")  # before 4.4.2
+def test_queues_get_their_replicas_although_one_has_a_very_long_name(cluster):
+    broker, names = api(cluster), {"a", "m" * 255, "z"}
+    cluster.api("PUT", "vhosts/calm", {})
+    with cluster.channel(vhost="calm") as channel:
+        for name in names:
+            arguments = {"x-quorum-initial-group-size": 1, "x-queue-leader-locator": "client-local"}
+            channel.queue_declare(name, durable=True, arguments=arguments)
+
+    def lacking():
+        queues = [queue for queue in broker.quorum_queues() if queue.vhost == "calm"]
+        return {queue.name for queue in queues if "b2@localhost" not in queue.members}
+
+    assert lacking() == names
+    broker.grow("b2@localhost")
+    until(lambda: not lacking(), 10)
+
+
 def test_a_crashed_queue_is_known_and_can_be_deleted(cluster):
     broker = api(cluster)
     agent_pass(cluster, odd=TEAM)
@@ -159,17 +177,16 @@ def test_a_crashed_queue_is_known_and_can_be_deleted(cluster):
 
 
 def test_status_names_each_object_that_breaks_a_listing(cluster):
+    names = ["queue deep in odd", "bindings of exchange amq.match in odd", "connection 127.0.0.1:"]
+    names += [r"policy caf\xe9 in odd", r"operator policy caf\xe9 in odd"]
+    if broker_version() < (4, 3, 9):  # later ones refuse such a queue, and list such an argument in base64
+        names += [r"queue caf\xe9 in odd", "queue latin in odd", "exchange latin in odd"]
+        names += ["binding amq.headers -> queue latin (key '') in odd", "consumer of queue latin in odd"]
     agent_pass(cluster, odd=TEAM)
     with odd_objects(0, cluster) as odd:
         odd.fill(0)
-        until(lambda: len(unlistable_warnings(api(cluster))) == 10, 30)
-        text = "\n".join(unlistable_warnings(api(cluster)))
-    for name in (
-        *("queue latin in odd", "queue deep in odd", r"queue caf\xe9 in odd", "exchange latin in odd"),
-        *("binding amq.headers -> queue latin (key '') in odd", "bindings of exchange amq.match in odd"),
-        *(r"policy caf\xe9 in odd", "connection 127.0.0.1:", "consumer of queue latin in odd"),
-    ):
-        assert name in text
+        until(lambda: all(name in "\n".join(unlistable_warnings(api(cluster))) for name in names), 30)
+        assert len(unlistable_warnings(api(cluster))) == len(names)
 
 
 # The source has no plugin to store a decimal in a stream.
@@ -256,7 +273,11 @@ def test_status_warns_about_a_small_queue_that_dead_letters_fill(cluster):
     agent_pass(cluster, calm=TEAM)
     with cluster.channel(vhost="calm") as channel:
         for name, limit in {"few": {"x-max-length": 4}, "tiny": {"x-max-length-bytes": 40}, "roomy": {}}.items():
-            arguments = {"x-dead-letter-exchange": "nowhere", "x-message-ttl": 0, **limit}
+            arguments = {
+                "x-dead-letter-exchange": "nowhere",
+                "x-message-ttl": 0,
+                "x-overflow": "reject-publish",
+            } | limit
             channel.queue_declare(name, durable=True, arguments=arguments)
             for _ in range(4):
                 channel.basic_publish("", name, bytes(10))

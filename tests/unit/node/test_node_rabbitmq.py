@@ -190,6 +190,21 @@ def queues_with(world: World, *nodes: str) -> None:
     world.loopback.on("GET /api/queues", [*answer, {"name": "old", "vhost": "/", "type": "classic"}])
 
 
+def test_queues_are_given_their_members_one_by_one_if_rabbitmq_fails_to_do_it_for_all(world: World) -> None:
+    world.cluster_runs(NODE, *PEERS)
+    members = [f"rabbit@{node}" for node in (NODE, *PEERS)]
+    queues = {"refused": members[:2], "complete": members, "n" * 255: members[:2]}
+    listed = [{"name": name, "vhost": "/", "type": "quorum", "members": its} for name, its in queues.items()]
+    world.loopback.on("GET /api/queues", listed)
+    world.loopback.on(f"POST /api/queues/quorum/replicas/on/rabbit%40{PEERS[1]}/grow", status=500)
+    adds = [f"POST /api/queues/quorum/%2F/{name}/replicas/add" for name in ("refused", "n" * 255)]
+    world.loopback.on(adds[0], status=503)
+    world.loopback.on(adds[1], status=204)
+
+    assert "refused/replicas/add: HTTP 503" in str(ClusterHealth(world.boot().host).missing())
+    assert [call for call in world.loopback.calls if call.endswith("/add")] == adds
+
+
 def test_a_queue_that_lacks_a_member_is_given_one_every_half_minute(world: World) -> None:
     world.cluster_runs(NODE, *PEERS)
     queues_with(world, NODE, PEERS[0])
