@@ -37,14 +37,15 @@ instance:
 # server. These pins age: `rabbitmq-ec2 versions --env production --take` pins the newest patches.
 versions:
   rabbitmq:
-    # `make qualify ENV=production` tests these files without AWS. Support dates: docs/upgrades.md
-    version: 4.3.8
+    # `make qualify ENV=production` tests these files without AWS. A change of series, such as from 4.3 to 4.4, cannot
+    # be undone. The procedure and support dates: docs/upgrades.md#rabbitmq
+    version: 4.4.2
     source: https://github.com/rabbitmq/rabbitmq-server/releases/download/v{version}/rabbitmq-server-{version}-1.el8.noarch.rpm
     signing_key: rabbitmq
   erlang:
     # Vulnerabilities and other series: docs/upgrades.md#erlang
     # The el9 build needs OpenSSL 3.5, which Amazon Linux has from 2023.11.
-    version: 27.3.4.19
+    version: 27.3.4.21
     source: https://github.com/rabbitmq/erlang-rpm/releases/download/v{version}/erlang-{version}-1.el9.{arch}.rpm
     signing_key: rabbitmq
   consul:

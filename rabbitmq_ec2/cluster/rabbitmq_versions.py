@@ -45,6 +45,12 @@ LEAST_ON_AWS: Mapping[tuple[int, ...], str] = {(4, 3): "4.3.9", (4, 4): "4.4.2"}
 need no login, and a race that keeps a virtual host from starting (rabbitmq-server 18393)."""
 
 
+def required_patch(version: str) -> str | None:
+    """The release that AWS needs in place of `version`, if that is too old for its series."""
+    least = LEAST_ON_AWS.get(series(version))
+    return least if least and numbers(version) < numbers(least) else None
+
+
 # What RabbitMQ documents
 
 SUPPORT_ENDS: dict[tuple[int, ...], date] = {
@@ -86,14 +92,11 @@ class ErlangRange(NamedTuple):
 
 
 ERLANG_RANGES = (
-    ErlangRange((4, 3, 7), (27, 0), 29),
-    ErlangRange((4, 3, 6), (27, 0), 28),
-    ErlangRange((4, 3, 3), (27, 0), 27),
-    ErlangRange((4, 3, 0), (26, 2), 27),
+    ErlangRange((4, 3, 9), (27, 0), 29),
     ErlangRange((4, 2, 9), (27, 0), 27),
     ErlangRange((4, 0, 4), (26, 2), 27),
     ErlangRange((4, 0, 0), (26, 2), 26),
 )
-"""Newest first. From https://www.rabbitmq.com/docs/which-erlang, rabbitmq-website pull request 2576 (4.2.9 was the
-first 4.2 that does not start on Erlang 26) and the notes of 4.4.0. 4.2 to 4.3.5 accept Erlang 28 for new clusters. It
-is left out, because a cluster on Khepri cannot be brought there node by node."""
+"""Newest first, without the releases before `LEAST_ON_AWS`. From https://www.rabbitmq.com/docs/which-erlang and
+rabbitmq-website pull request 2576 (4.2.9 was the first 4.2 that does not start on Erlang 26). 4.2 accepts Erlang 28 for
+new clusters. It is left out, because a cluster on Khepri cannot be brought there node by node."""

@@ -179,7 +179,16 @@ class RabbitMqCluster(Construct):
             self.node.add_validation(NoDuplicateEndpoints(vpc, subnets.values()))
         apply_tags_and_boundary(self, environment)
         storage = Storage(self, "Storage", environment=environment, vpc=vpc, subnets=subnets)
-        nodes = Nodes(self, "Nodes", environment=environment, vpc=vpc, subnets=subnets, storage=storage, key=key)
+        nodes = Nodes(
+            self,
+            "Nodes",
+            environment=environment,
+            vpc=vpc,
+            subnets=subnets,
+            storage=storage,
+            key=key,
+            is_default_version=self._settings.is_default_version,
+        )
         balancers = LoadBalancers(
             self, "Access", environment=environment, vpc=vpc, subnets=subnets.values(), nodes=nodes
         )
@@ -188,7 +197,7 @@ class RabbitMqCluster(Construct):
         placement_check(self, environment, [self._teams, storage, nodes, balancers, monitoring])
         admit_to_endpoints(nodes.security_group.connections, endpoints)
         _order(vpc, endpoints, storage, nodes, balancers, monitoring)
-        ssm.StringParameter(
+        stored = ssm.StringParameter(
             self,
             "Settings",
             parameter_name=published.parameter_name(environment.cluster_name),
@@ -196,6 +205,8 @@ class RabbitMqCluster(Construct):
             description=f"Read by rabbitmq-ec2 COMMAND --env {environment.name}",
             tier=ssm.ParameterTier.INTELLIGENT_TIERING,  # free up to 4 KB
         )
+        # `versions --env cluster:NAME` must never start from a series that was refused, even without a rollback.
+        stored.node.add_dependency(nodes.upgrade_check)
         cdk.CfnOutput(self, "StatusCommand", value=f"rabbitmq-ec2 status --env {environment.name}")
 
         self.cluster_name = environment.cluster_name

@@ -76,6 +76,9 @@ class CheckedSettings:
 
     environment: Environment
 
+    is_default_version = True
+    """Whether the settings name no RabbitMQ version."""
+
     is_provisional = False
     """Whether a lookup's placeholder made the settings invalid. `environment` then has the last valid ones or the
     defaults, and errors wait for the next synthesis pass."""
@@ -113,6 +116,8 @@ class CheckedSettings:
                 reader.refuse(path, "given both as an argument and in settings", "Keep one.")
         _fill(data, _defaults(self._scope, data))
         if isinstance(data["versions"], dict):
+            server = data["versions"].get("rabbitmq")
+            self.is_default_version = not (isinstance(server, dict) and "version" in server)
             instance_type = str(data["instance"]["type"]) if isinstance(data["instance"], dict) else ""
             defaults = LAB_VERSIONS if data["aws_endpoint"] else AWS_VERSIONS
             for missing in complete_versions(data["versions"], defaults, instance_type):

@@ -112,22 +112,33 @@ def storage_check(stack: cdk.Stack, storage: ClusterPart) -> None:
 
 
 def upgrade_check(
-    scope: ClusterPart, environment: Environment, table: dynamodb.ITable, triggers: Sequence[object]
+    scope: ClusterPart,
+    environment: Environment,
+    table: dynamodb.ITable,
+    triggers: Sequence[object],
+    *,
+    is_default: bool,
 ) -> cdk.CfnResource:
-    """Complete once the nodes can be replaced safely. `triggers` are the values whose change replaces them."""
+    """Complete once the nodes can be replaced safely. `triggers` are the values whose change replaces them.
+
+    `is_default` says that the RabbitMQ version is the construct's default, which must not change a cluster's series.
+    """
     programs = environment.programs
+    storage = environment.ebs or environment.efs
+    unchosen = {"IsDefaultVersion": True, "AdoptsData": bool(storage and storage.existing)} if is_default else {}
     scope.publish("version", installation.version(), "Version of rabbitmq-ec2 that deployed the nodes")
     return FunctionResource(
         scope,
         "UpgradeCheck",
         module="upgrade_check",
-        includes=["cluster", VERSION_CHECK],
+        includes=["cluster", VERSION_CHECK, "custom_resources/default_series.py"],
         properties={
             "Table": table.table_name,
             "Nodes": [node.name for node in environment.nodes],
             "Versions": {name: programs[name].version for name in PROGRAMS},
             "Pinned": bool(programs["rabbitmq"].url),
             "Triggers": list(triggers),
+            **unchosen,
             **_project_version(scope),
         },
         permissions={table.table_arn: ["dynamodb:GetItem", "dynamodb:PutItem"]},

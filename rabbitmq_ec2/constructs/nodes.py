@@ -26,7 +26,7 @@ from rabbitmq_ec2.constructs.security_groups import node_security_group
 from rabbitmq_ec2.constructs.storage import Storage
 from rabbitmq_ec2.constructs.target_groups import amqp_target_groups, management_target_group
 from rabbitmq_ec2.settings.environment import Environment
-from rabbitmq_ec2.settings.load import warnings
+from rabbitmq_ec2.settings.load import deployment_refusals, warnings
 from rabbitmq_ec2.settings.release_files import files_to_mirror
 
 
@@ -34,6 +34,7 @@ class Nodes(ClusterPart):
     """Roles, security groups, secrets, target groups and the three nodes.
 
     `key` is the construct behind `kms_key_arn`, if the app has one: grants on a secret then extend to it.
+    `is_default_version` says that the user named no RabbitMQ version, and so has not chosen a series upgrade.
     """
 
     def __init__(
@@ -46,8 +47,12 @@ class Nodes(ClusterPart):
         subnets: Mapping[str, ec2.ISubnet],
         storage: Storage,
         key: kms.IKey | None = None,
+        is_default_version: bool = False,
     ) -> None:
         super().__init__(scope, id, environment=environment)
+        # Not an exception: `cdk destroy` runs the app too, and ignores these errors.
+        for refusal in deployment_refusals(environment):
+            cdk.Annotations.of(self).add_error(refusal)
         for field, warning in warnings(environment).items():
             cdk.Annotations.of(self).add_warning_v2(f"rabbitmq-ec2:{field}", f"{field}: {warning}")
         self.security_group = node_security_group(self, vpc, environment.access.egress, environment.access.prometheus)
@@ -83,7 +88,8 @@ class Nodes(ClusterPart):
         triggers = [*hardware, packed.sha256, zlib.crc32(machine.user_data.encode()), machine.extra_user_data or ""]
         triggers += [f"{key}={arn}" for key, arn in sorted(environment.broker.secret_arns.items())]
         triggers += [f"{key}={value}" for key, value in sorted(environment.launch_tags.items())]
-        prerequisites = [upgrade_check(self, environment, storage.table, triggers)]
+        self.upgrade_check = upgrade_check(self, environment, storage.table, triggers, is_default=is_default_version)
+        prerequisites = [self.upgrade_check]
         if files_to_mirror(environment):
             mirror = artifact_mirror(
                 self,

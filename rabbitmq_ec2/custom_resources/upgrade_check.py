@@ -1,4 +1,4 @@
-"""Rejects an update whose versions cannot join the running nodes, and older code."""
+"""Rejects an update whose versions cannot join the running nodes, an unchosen series upgrade, and older code."""
 
 import time
 from collections.abc import Sequence
@@ -7,6 +7,7 @@ import boto3
 
 from rabbitmq_ec2.cluster.node_table import Table
 from rabbitmq_ec2.cluster.upgrade import READINESS_ITEM, Blocker, is_new_series, version_blockers
+from rabbitmq_ec2.custom_resources.default_series import reject_unchosen_series
 from rabbitmq_ec2.custom_resources.protocol import Event, RejectedError, lambda_handler
 from rabbitmq_ec2.custom_resources.version_check import reject_older_code
 
@@ -25,8 +26,13 @@ def _check(event: Event) -> None:
     table, wanted = Table(boto3.client("dynamodb"), properties["Table"]), properties["Versions"]
     reported = [(table.get(f"health/{node}") or {}).get("versions", {}) for node in properties["Nodes"]]
     running = [versions for versions in reported if "rabbitmq" in versions]
-    if not running and "OldResourceProperties" in event:  # a node whose broker is down reports no version
-        running = [event["OldResourceProperties"]["Versions"]]
+    deployed = [event["OldResourceProperties"]["Versions"]] if "OldResourceProperties" in event else []
+
+    if properties.get("IsDefaultVersion") == "true":
+        known = {versions["rabbitmq"] for versions in (*running, *deployed)}
+        reject_unchosen_series(wanted["rabbitmq"], known, adopts_data=properties["AdoptsData"] == "true")
+
+    running = running or deployed  # a node whose broker is down reports no version
     blockers: Sequence[Blocker] = list(version_blockers(running, wanted, is_pinned=properties["Pinned"] == "true"))
     if not blockers and is_new_series(running, wanted["rabbitmq"]):
         # A rollback launches the previous release's nodes, which would open upgraded data with the older RabbitMQ.

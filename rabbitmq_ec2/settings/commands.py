@@ -12,7 +12,7 @@ from rabbitmq_ec2.settings.checked_file import find
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import EnvironmentErrors, Finding
 from rabbitmq_ec2.settings.load import load_environment, warnings
-from rabbitmq_ec2.settings.support import support_warnings
+from rabbitmq_ec2.settings.support import release_warnings
 
 
 def schema_text() -> str:
@@ -43,14 +43,14 @@ def check(
     wanted = [_locate(given, directory) for given in (*(names or []), *(env or []))]
     for name, folder in wanted or [(name, directory) for name in present or ["local"]]:
         try:
-            environment = load_environment(name, folder)
+            environment = load_environment(name, folder, to_deploy=True)
         except EnvironmentErrors as errors:
             findings += errors.findings
         else:
             print(f"{find(name, folder)}: valid")
             for field, warning in warnings(environment).items():
                 print(f"warning: {name}: {field}: {warning}", file=sys.stderr)
-            for warning in support_warnings([environment.versions.rabbitmq.version], date.today()):
+            for warning in release_warnings([environment.versions.rabbitmq.version], date.today()):
                 print(f"warning: {name}: versions.rabbitmq.version: {warning}", file=sys.stderr)
     if findings:
         print(EnvironmentErrors(findings), file=sys.stderr)

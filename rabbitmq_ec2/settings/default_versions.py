@@ -28,12 +28,12 @@ HASHICORP_KEY = {
 
 AWS_VERSIONS: dict[str, Any] = {
     "rabbitmq": {
-        "version": "4.3.8",
+        "version": "4.4.2",
         "source": _GITHUB + "/rabbitmq-server/releases/download/v{version}/rabbitmq-server-{version}-1.el8.noarch.rpm",
         "signing_key": "rabbitmq",
     },
     "erlang": {
-        "version": "27.3.4.19",
+        "version": "27.3.4.21",
         "source": _GITHUB + "/erlang-rpm/releases/download/v{version}/erlang-{version}-1.el9.{arch}.rpm",
         "signing_key": "rabbitmq",
     },

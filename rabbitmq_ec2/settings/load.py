@@ -25,7 +25,7 @@ from rabbitmq_ec2.settings.rules.versions import (
     VERSION_RULES,
     erlang_on_graviton_is_checked_by_hand,
     failover_is_off_only_by_choice,
-    server_boots_on_erlang_28,
+    server_is_patched,
 )
 from rabbitmq_ec2.settings.yaml_document import Document
 
@@ -41,9 +41,12 @@ RULES = (
     *QUEUE_MONITORING_RULES,
 )
 
+DEPLOYMENT_RULES = (server_is_patched,)
+"""These refuse only a deployment. A cluster that already runs with such settings must remain operable."""
 
-def load_environment(name: str, directory: Path = Path("environments")) -> Environment:
-    """The environment of `directory/name.yaml`, in which every rule holds.
+
+def load_environment(name: str, directory: Path = Path("environments"), *, to_deploy: bool = False) -> Environment:
+    """The environment of `directory/name.yaml`, in which `RULES` hold, and `DEPLOYMENT_RULES` with `to_deploy`.
 
     Raises EnvironmentErrors with all problems of the file at once.
     """
@@ -53,7 +56,16 @@ def load_environment(name: str, directory: Path = Path("environments")) -> Envir
 
     document = Document.read(find(name, directory))
     apply_lab_release(document.data)
-    return check(Environment, document, RULES)
+    return check(Environment, document, (*RULES, *DEPLOYMENT_RULES) if to_deploy else RULES)
+
+
+def deployment_refusals(environment: Environment) -> list[str]:
+    """Why these settings must not be deployed, each with its field and remedy."""
+    return [
+        f"{field_name(violation.path)}: {violation.reason}. {violation.remedy}"
+        for rule in DEPLOYMENT_RULES
+        for violation in rule(environment)
+    ]
 
 
 def warnings(environment: Environment) -> dict[str, str]:
@@ -64,7 +76,6 @@ def warnings(environment: Environment) -> dict[str, str]:
         failover_is_off_only_by_choice,
         heartbeats_outpace_the_idle_timeout,
         queue_names_cannot_collide,
-        server_boots_on_erlang_28,
         throughput_guard_has_headroom,
     )
     return {

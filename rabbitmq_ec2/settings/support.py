@@ -1,19 +1,30 @@
-"""When RabbitMQ's release series stop getting fixes."""
+"""Warnings about a RabbitMQ version: it has not run with this project, or its series stops getting fixes."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from datetime import date, timedelta
 
-from rabbitmq_ec2.cluster.rabbitmq_versions import SUPPORT_ENDS, TESTED_SERIES, series
+from rabbitmq_ec2.cluster.rabbitmq_versions import SUPPORT_ENDS, TESTED_RELEASES, TESTED_SERIES, series
 
 NOTICE = timedelta(days=60)
 
 
-def support_warnings(versions: Iterable[str], today: date) -> list[str]:
-    """One warning for each series of these RabbitMQ versions whose support ends within `NOTICE` or has ended.
+def release_warnings(versions: Collection[str], today: date) -> list[str]:
+    """For commands. Synthesis does not use it, because `cdk --strict` would fail on a date, or on a security patch."""
+    return untested_warnings(versions) + support_warnings(versions, today)
 
-    Synthesis does not use it, because `cdk --strict` would begin to fail on a date.
-    """
+
+def untested_warnings(versions: Iterable[str]) -> list[str]:
+    """One warning for each of these RabbitMQ versions that the tests of this release have not run on."""
+    return [
+        f"RabbitMQ {version} has not run with this release of rabbitmq-ec2, which was tested on "
+        f"{', '.join(TESTED_RELEASES)}. Qualify it, or try it in staging: docs/upgrades.md#qualify-versions"
+        for version in sorted(set(versions).difference(TESTED_RELEASES))
+    ]
+
+
+def support_warnings(versions: Iterable[str], today: date) -> list[str]:
+    """One warning for each series of these RabbitMQ versions whose support ends within `NOTICE` or has ended."""
     found = []
     for one in sorted({series(named[0]) for version in versions if (named := re.match(r"\d+\.\d+", version))}):
         end = SUPPORT_ENDS.get(one)

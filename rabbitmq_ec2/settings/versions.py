@@ -7,6 +7,7 @@ from pydantic import AfterValidator, Field
 
 from rabbitmq_ec2.cluster.configuration import Artifact
 from rabbitmq_ec2.cluster.configuration import SigningKey as SignedBy
+from rabbitmq_ec2.cluster.rabbitmq_versions import LEAST_ON_AWS
 from rabbitmq_ec2.settings.fields import Section, Shape, refuse
 from rabbitmq_ec2.settings.instance_types import Architecture
 
@@ -20,11 +21,11 @@ Version = Annotated[
     Shape(
         r"\d+\.\d+(\.\d+){0,2}",
         "not a version of two to four dot-separated numbers",
-        "Use the release's version, such as 4.2.9.",
+        "Use the release's version, such as 4.4.2.",
     ),
 ]
 ServerVersion = Annotated[
-    str, Shape(r"\d+\.\d+\.\d+", "not a version of three numbers", "Use the release's version, such as 4.2.9.")
+    str, Shape(r"\d+\.\d+\.\d+", "not a version of three numbers", "Use the release's version, such as 4.4.2.")
 ]
 Sha256 = Annotated[
     str,
@@ -107,12 +108,13 @@ class Server(ArtifactSource):
     """RabbitMQ itself."""
 
     version: ServerVersion = Field(
-        description="RabbitMQ version, three numbers, 4.0.0 or later. Older versions lack required settings."
+        description="RabbitMQ version, three numbers, 4.0.0 or later. On AWS, 4.3 needs at least "
+        f"{LEAST_ON_AWS[4, 3]}, and 4.4 at least {LEAST_ON_AWS[4, 4]}. A change of series cannot be undone."
     )
     allow_untested_series: str | None = Field(
         default=None,
         pattern=r"^\d+\.\d+$",
-        description='A release series, such as "4.4", to accept although the delayed-message plugin was not tested '
+        description='A release series, such as "4.5", to accept although the delayed-message plugin was not tested '
         "with it. It names the series so that the next one needs a new decision. Try it on staging first: RabbitMQ "
         "cannot be downgraded.",
     )

@@ -20,11 +20,11 @@ instance:
 
 versions:
   rabbitmq:
-    version: 4.3.8
+    version: 4.4.2
     source: https://github.com/rabbitmq/rabbitmq-server/releases/download/v{version}/rabbitmq-server-{version}-1.el8.noarch.rpm
     signing_key: rabbitmq
   erlang:
-    version: 27.3.4.19
+    version: 27.3.4.21
     source: https://github.com/rabbitmq/erlang-rpm/releases/download/v{version}/erlang-{version}-1.el9.{arch}.rpm
     signing_key: rabbitmq
   consul:

@@ -102,7 +102,7 @@ def test_a_duration_or_size_that_does_not_fit_is_refused(key, value, reason):
 
 def test_graviton_needs_one_value_and_the_error_shows_how_to_pass_it():
     remedy = only_finding(instance=GRAVITON).remedy
-    assert "erlang-27.3.4.19-1.el9.aarch64.rpm" in remedy
+    assert "erlang-27.3.4.21-1.el9.aarch64.rpm" in remedy
     settings = eval(remedy.partition("settings=")[2].partition("}}}")[0].replace("...", "a" * 64) + "}}}")
     found = checked(instance=GRAVITON, **settings)
     erlang, consul = found.programs["erlang"], found.programs["consul"]

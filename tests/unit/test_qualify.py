@@ -77,7 +77,7 @@ def run(capsys, directory, *words):
         (["production", "--consul=v2.1.1"], "versions.consul.version"),
         (["production", "--rabbitmq=4.2.9"], "Set RABBITMQ to a release of 4.3 or later"),
         (["production", "--rabbitmq=4.3.7"], "cannot be downgraded"),
-        (["production", "--rabbitmq=4.5.0"], "can join a cluster of 4.4 only"),
+        (["production", "--rabbitmq=4.6.0"], "can join a cluster of 4.5 only"),
         (["production", "--erlang=30.0"], "runs on Erlang 27.0 to 29.x"),
     ],
 )
@@ -164,9 +164,9 @@ def test_only_tests_that_ran_and_passed_count(tmp_path, body, expected):
 def test_the_lines_are_given_only_if_every_step_passed(upgrade):
     outcomes = PASSED | ({UPGRADE.name: upgrade} if upgrade else {})
     site = SimpleNamespace(outcomes=outcomes, log_of=str, left_out=[])
-    versions = releases.choose("production", {"rabbitmq": "4.3.9"}, ENVIRONMENTS)
+    versions = releases.choose("production", {"rabbitmq": "4.4.3"}, ENVIRONMENTS)
     is_qualified, lines = command.verdict(site, "production", *versions)
-    assert is_qualified == ("    version: 4.3.9" in lines) == (upgrade == Outcome(1, [], True))
+    assert is_qualified == ("    version: 4.4.3" in lines) == (upgrade == Outcome(1, [], True))
 
 
 @pytest.mark.parametrize("failures", [[], ["test_of_that_guard"]])

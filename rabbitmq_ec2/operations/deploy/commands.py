@@ -53,7 +53,7 @@ def deploy(
             "Copy the deployed version from the refusal, such as 0.10.20270104093000+g1a2b3c4.",
             ExitCode.BAD_INPUT,
         )
-    environment = load_environment(env)
+    environment = load_environment(env, to_deploy=True)
     for field, warning in warnings(environment).items():
         console.print(f"warning: {field}: {warning}", style="yellow", soft_wrap=True)
     if environment.aws_endpoint and not _listens(environment.aws_endpoint):
@@ -98,7 +98,7 @@ def _lab(command: str, name: str) -> None:
 @reported
 def preflight_(env: Env = "local", as_json: Json = False) -> None:
     """Run read-only checks before a deployment. Exit code 0: passed, 1: failed, 6: incomplete."""
-    environment = load_environment(env)
+    environment = load_environment(env, to_deploy=True)
     report = preflight(environment, Aws(environment))
     if as_json:
         print(json.dumps(report.as_dict(), indent=2))

@@ -29,7 +29,7 @@ from rabbitmq_ec2.operations.status.survey import survey
 from rabbitmq_ec2.operations.status.teams import TeamUse, team_status, team_table
 from rabbitmq_ec2.operations.status.unlistable import unlistable_warnings
 from rabbitmq_ec2.operations.status.virtual_hosts import stopped_virtual_hosts
-from rabbitmq_ec2.settings.support import support_warnings
+from rabbitmq_ec2.settings.support import release_warnings
 from rabbitmq_ec2.terminal import Text
 
 
@@ -79,7 +79,7 @@ def _show_health(env: str, *, as_json: bool) -> None:
     if is_older(installed, deployed or ""):
         warnings.append(f"rabbitmq-ec2 {installed} is older than the cluster's {deployed}: update it before deploying")
     running = [version for told in seen.current_health().values() if (version := told.versions.get("rabbitmq"))]
-    warnings += support_warnings(running, seen.at.date())
+    warnings += release_warnings(running, seen.at.date())
     warnings += seen.full_queues()
     connections: dict[str, int] = {}
     teams: list[TeamUse] = []

@@ -8,18 +8,19 @@ from typing import Annotated, Any
 import typer
 
 from rabbitmq_ec2.constructs.version_completion import complete_versions
-from rabbitmq_ec2.operations.cli import Env, Json, progress_to, reported, show
+from rabbitmq_ec2.operations.cli import Env, Json, errors, progress_to, reported, show
 from rabbitmq_ec2.operations.clients.environment import find_environment
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
-from rabbitmq_ec2.operations.versions.newest import PATCH_POSITIONS, Patch, newest_patches
+from rabbitmq_ec2.operations.versions.newest import PATCH_POSITIONS, Patch, newest_patches, with_artifact
 from rabbitmq_ec2.operations.versions.pinning import changed_settings, pin
 from rabbitmq_ec2.settings.checked_file import check, find
 from rabbitmq_ec2.settings.default_versions import AWS_VERSIONS
 from rabbitmq_ec2.settings.environment import Environment, Instance
 from rabbitmq_ec2.settings.instance_types import INSTANCE_TYPES
-from rabbitmq_ec2.settings.load import RULES
+from rabbitmq_ec2.settings.load import RULES, deployment_refusals
 from rabbitmq_ec2.settings.published import PREFIX
 from rabbitmq_ec2.settings.rules.versions import erlang_build_is_complete
+from rabbitmq_ec2.settings.support import untested_warnings
 from rabbitmq_ec2.settings.versions import DISTRIBUTION, Versions
 from rabbitmq_ec2.settings.yaml_document import Document
 
@@ -31,12 +32,19 @@ Construct = Annotated[
     typer.Option(metavar="INSTANCE_TYPE", help="Start from the defaults of a construct that is not deployed yet."),
 ]
 
+_FOR_DEPLOYED_CONSTRUCT = "to pin these, add them to the construct's settings:"
+_FOR_NEW_CONSTRUCT = (
+    "for a deployed construct, use --env cluster:NAME instead, which keeps its RabbitMQ series\n"
+    "to pin these, add them to a new construct's settings:"
+)
+
 
 @reported
 def versions(env: Env = "", take: Take = False, construct: Construct = None, as_json: Json = False) -> None:
     """Compare the pinned RabbitMQ, Erlang and Consul with the newest patches, whose signatures it verifies.
 
     RabbitMQ and Erlang stay in their series. For a construct, it prints the settings.
+    Exit code 4: a source or a signature failed, and only the other programs' patches count.
     Exit code 6: a newer patch exists that it cannot verify, or that does not fit the other versions.
     """
     if bool(construct) == bool(env):
@@ -57,17 +65,19 @@ def versions(env: Env = "", take: Take = False, construct: Construct = None, as_
     patches = newest_patches(environment, progress_to(as_json))
     has_changes = bool(changed_settings(patches))
     obstacles = [patch.obstacle for patch in patches.values() if patch.obstacle]
+    failures = {name: patch.failure for name, patch in patches.items() if patch.failure}
     settings = _construct_settings(patches)
+    warnings = _warnings(environment, patches["rabbitmq"])
 
     lines = [_line(name, patch) for name, patch in patches.items()]
     if not file:
-        lines += ["to pin these, add them to the construct's settings:", f"settings={json.dumps(settings)}"]
+        lines += [_FOR_NEW_CONSTRUCT if construct else _FOR_DEPLOYED_CONSTRUCT, f"settings={json.dumps(settings)}"]
     elif has_changes and take:
         pin(file, environment, patches)
         lines.append(f"{file} now pins these; the next deployment of {env} replaces its nodes, one at a time")
     elif has_changes:
         lines.append(f"to pin these: rabbitmq-ec2 versions --env {env} --take")
-    elif not obstacles:
+    elif not (obstacles or failures):
         lines.append("the newest patches are pinned")
 
     document = {
@@ -75,11 +85,28 @@ def versions(env: Env = "", take: Take = False, construct: Construct = None, as_
         "newest": {name: patch.verified.version for name, patch in patches.items()},
         "taken": take and has_changes,
         "not_taken": obstacles,
+        "failed": {name: f"{error.message}. {error.remedy}" for name, error in failures.items()},
+        "warnings": warnings,
         "settings": settings,
     }
-    show(document, as_json, [*lines, *(f"not taken: {obstacle}" for obstacle in obstacles)])
+    lines += [f"not taken: {obstacle}" for obstacle in obstacles]
+    show(document, as_json, lines)
+
+    for warning in warnings:
+        errors.print(f"warning: {warning}")
+    for name, error in failures.items():
+        errors.print(f"error: {name}: {error}")
+
+    if failures:
+        raise typer.Exit(max(error.code for error in failures.values()))
     if obstacles:
         raise typer.Exit(ExitCode.UNKNOWN)
+
+
+def _warnings(environment: Environment, server: Patch) -> list[str]:
+    """About the RabbitMQ that would be pinned."""
+    refusals = deployment_refusals(with_artifact(environment, "rabbitmq", server.verified))
+    return refusals + untested_warnings([server.verified.version])
 
 
 def _of_file(file: Path) -> Environment:
@@ -114,6 +141,8 @@ def _construct_settings(patches: Mapping[str, Patch]) -> dict[str, Any]:
 
 
 def _line(name: str, patch: Patch) -> str:
+    if patch.failure:
+        return f"{name:<9} {patch.pinned.version}, newer patches could not be checked"
     if patch.verified == patch.pinned:
         return f"{name:<9} {patch.pinned.version}"
     return f"{name:<9} {patch.pinned.version} -> {patch.verified.version}, signature verified"

@@ -32,14 +32,21 @@ class Patch:
     verified: ArtifactSource
     obstacle: str | None = None
     """Why a version that is newer than `verified` was not taken."""
+    failure: OperationError | None = None
+    """Why the search or the verification did not finish."""
 
 
 def newest_patches(environment: Environment, say: Callable[[str], None]) -> dict[str, Patch]:
-    """By program. Raises OperationError if a source does not answer, or if a signature is wrong."""
+    """By program. One whose source does not answer, or whose signature is wrong, keeps its version."""
     patches = {}
     for name in PATCH_POSITIONS:
-        say(f"looking for patches of {name} {environment.versions.artifacts[name].version}")
-        patches[name] = _newest_patch(environment, name)
+        pinned = environment.versions.artifacts[name]
+        say(f"looking for patches of {name} {pinned.version}")
+
+        try:
+            patches[name] = _newest_patch(environment, name)
+        except OperationError as error:
+            patches[name] = Patch(pinned, pinned, failure=error)
         environment = with_artifact(environment, name, patches[name].verified)
     return patches
 

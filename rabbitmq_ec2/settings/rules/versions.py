@@ -3,7 +3,14 @@
 import re
 from collections.abc import Iterator
 
-from rabbitmq_ec2.cluster.rabbitmq_versions import ERLANG_RANGES, FIRST_WITHOUT_MNESIA, TESTED_SERIES, numbers, series
+from rabbitmq_ec2.cluster.rabbitmq_versions import (
+    ERLANG_RANGES,
+    FIRST_WITHOUT_MNESIA,
+    TESTED_SERIES,
+    numbers,
+    required_patch,
+    series,
+)
 from rabbitmq_ec2.settings.default_versions import AWS_VERSIONS, CHECKSUMS
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import Violation
@@ -12,9 +19,6 @@ from rabbitmq_ec2.settings.versions import DISTRIBUTION, HASHICORP, checksums_ur
 _DISCOVERY_FLOOR = (3, 13, 1)  # rabbitmq-server 10760 and 11045: with 3.13.0, discovery leaves nodes standalone
 _SERVER_FLOOR = (4, 0, 0)
 _CONSUL_FLOOR = (1, 8, 7)  # the oldest release that this project was run with
-
-# Releases that can hang on Erlang 28, each with the one whose notes list the fix (rabbitmq-server 17914).
-_BOOT_HANG_FIXED_IN = {"4.3.6": "4.3.8", "4.3.7": "4.3.8", "4.4.0": "4.4.1"}
 
 # RabbitMQ's RPMs of these lack the module httpd_util (erlang-rpm 158). The second is inferred from its date.
 _INCOMPLETE_ERLANG = ("27.3.4.14", "27.3.4.15")
@@ -30,13 +34,25 @@ def server_is_recent(environment: Environment) -> Iterator[Violation]:
         yield Violation(
             at,
             "below 3.13.1, Consul peer discovery can leave a booting node standalone",
-            "Use a release of 4.3.",
+            f"Use {AWS_VERSIONS['rabbitmq']['version']}.",
         )
     elif numbers(version) < _SERVER_FLOOR:
         yield Violation(
             at,
             "below 4.0, quorum queues have no delivery limit by default and other settings used here do not exist",
-            "Use a release of 4.3.",
+            f"Use {AWS_VERSIONS['rabbitmq']['version']}.",
+        )
+
+
+def server_is_patched(environment: Environment) -> Iterator[Violation]:
+    """AWS gets no release that lacks its series' essential fixes. The lab may run any, to test upgrades from it."""
+    version = environment.versions.rabbitmq.version
+    least = required_patch(version)
+    if least and not environment.is_emulated:
+        yield Violation(
+            ("versions", "rabbitmq", "version"),
+            f"RabbitMQ {version} has published vulnerabilities, which {least} fixes",
+            f"Change this setting to `version: {least}`, or to a later patch, which `rabbitmq-ec2 versions` finds.",
         )
 
 
@@ -96,7 +112,7 @@ def plugin_is_of_the_servers_series(environment: Environment) -> Iterator[Violat
 def erlang_fits_the_server(environment: Environment) -> Iterator[Violation]:
     """Erlang is in the range that this server release supports."""
     server, erlang = environment.versions.rabbitmq.version, numbers(environment.versions.erlang.version)
-    if numbers(server) < _SERVER_FLOOR or environment.is_emulated:
+    if numbers(server) < _SERVER_FLOOR or required_patch(server) or environment.is_emulated:
         return  # refused already; or the emulated AWS's Debian, which builds its RabbitMQ for its own Erlang
     least, last = next((least, last) for first, least, last in ERLANG_RANGES if numbers(server) >= first)
     if erlang < least or erlang[0] > last:
@@ -118,19 +134,6 @@ def erlang_build_is_complete(environment: Environment) -> Iterator[Violation]:
             f"the RPM of Erlang {erlang.version} lacks httpd_util, so the management API fails where it should answer "
             "with 404, and so do the nodes' probe and backups",
             f"Use {AWS_VERSIONS['erlang']['version']} or later: `rabbitmq-ec2 versions --env ENV --take` pins one.",
-        )
-
-
-def server_boots_on_erlang_28(environment: Environment) -> Iterator[Violation]:
-    """A warning for a release that can hang while it imports definitions, which every node does when it boots."""
-    server = environment.versions.rabbitmq.version
-    is_erlang_28 = numbers(environment.versions.erlang.version)[0] == 28
-
-    if is_erlang_28 and server in _BOOT_HANG_FIXED_IN:
-        yield Violation(
-            ("versions", "erlang", "version"),
-            f"on Erlang 28, RabbitMQ {server} can hang while a node boots",
-            f"Use RabbitMQ {_BOOT_HANG_FIXED_IN[server]} or later: docs/upgrades.md#erlang.",
         )
 
 

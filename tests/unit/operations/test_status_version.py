@@ -29,3 +29,10 @@ def test_status_warns_if_the_running_series_is_out_of_support(cluster, running, 
     done = run("status")
     assert (done.exit_code, "warning: community support for RabbitMQ 4.0 ended" in done.stdout) == (0, warns)
     assert len([one for one in json.loads(run("status", "--json").stdout)["warnings"] if "support" in one]) == warns
+
+
+@pytest.mark.parametrize(("running", "warns"), [("4.4.2", False), ("4.4.3", True)])
+def test_status_names_a_version_that_has_not_run_once_and_stays_healthy(cluster, running, warns):  # noqa: F811
+    cluster.seen["health"] = {name: health(n, versions={"rabbitmq": running}) for n, name in enumerate(NAMES)}
+    done = run("status")
+    assert (done.exit_code, done.stdout.count(f"RabbitMQ {running} has not run with this release")) == (0, warns)

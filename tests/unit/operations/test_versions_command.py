@@ -176,10 +176,17 @@ def assert_refused(site, message, code=4):
     assert site.file.read_bytes() == before
 
 
+def assert_only_erlang_is_taken(site, message):
+    site.publish("erlang", "27.3.4.20")
+    before = site.file.read_text()
+    assert message in " ".join(site.take(code=4).split())
+    assert site.file.read_text() == before.replace("27.3.4.19", "27.3.4.20")
+
+
 @pytest.mark.parametrize("kind", ["foreign", "unsigned", "changed"])
-def test_a_package_that_the_publisher_did_not_sign_changes_nothing(site, kind):
+def test_a_package_that_the_publisher_did_not_sign_is_not_taken(site, kind):
     (site.files / NAMES["rabbitmq"].format(version="4.3.9")).write_bytes(site.keys.packages[kind])
-    assert_refused(site, "no signature of rabbitmq")
+    assert_only_erlang_is_taken(site, "no signature of rabbitmq")
 
 
 @pytest.fixture
@@ -188,25 +195,49 @@ def checksums(site):
     return site.files / "consul_2.1.1_SHA256SUMS"
 
 
-def test_a_changed_list_of_checksums_changes_nothing(site, checksums):
+def test_a_changed_list_of_checksums_is_not_taken(site, checksums):
     checksums.write_text(checksums.read_text().replace("1111", "2222"))
-    assert_refused(site, "no valid signature of hashicorp")
+    assert_only_erlang_is_taken(site, "no valid signature of hashicorp")
 
 
-def test_a_strangers_list_of_checksums_changes_nothing(site, checksums):
+def test_a_strangers_list_of_checksums_is_not_taken(site, checksums):
     site.keys.stranger.sign(checksums)
-    assert_refused(site, "no valid signature of hashicorp")
+    assert_only_erlang_is_taken(site, "no valid signature of hashicorp")
 
 
-def test_the_signed_list_of_another_version_changes_nothing(site, checksums):
+def test_the_signed_list_of_another_version_is_not_taken(site, checksums):
     for suffix in ("", ".sig"):
         (site.files / f"consul_2.1.0_SHA256SUMS{suffix}").replace(f"{checksums}{suffix}")
-    assert_refused(site, "does not list consul_2.1.1_linux_amd64.zip")
+    assert_only_erlang_is_taken(site, "does not list consul_2.1.1_linux_amd64.zip")
 
 
-def test_a_list_without_a_signature_changes_nothing(site, checksums):
+def test_a_list_without_a_signature_is_not_taken(site, checksums):
     checksums.with_name(f"{checksums.name}.sig").unlink()
-    assert_refused(site, "SHA256SUMS.sig cannot be downloaded")
+    assert_only_erlang_is_taken(site, "SHA256SUMS.sig cannot be downloaded")
+
+
+def test_a_missing_key_of_one_publisher_leaves_the_other_patches(site, checksums):
+    (site.files / "hashicorp.asc").unlink()
+    site.publish("rabbitmq", "4.3.9")
+
+    document = json.loads(site.run("--env", "production", "--take", "--json", code=4).stdout)
+    assert list(document["failed"]) == ["consul"]
+    assert site.pinned() == document["newest"] == PINNED | {"rabbitmq": "4.3.9"}
+    assert "the newest patches are pinned" not in site.take(code=4)
+
+
+def test_a_failure_of_the_first_program_leaves_the_later_ones(site, checksums):
+    (site.files / NAMES["erlang"].format(version=PINNED["erlang"])).unlink()
+    assert "error: erlang: neither" in site.take(code=4)
+    assert site.pinned() == PINNED | {"consul": "2.1.1"}
+
+
+def test_the_version_to_pin_is_named_if_it_cannot_be_deployed_or_has_not_run(site):
+    assert "`version: 4.3.9`" in site.take()
+    site.publish("rabbitmq", "4.3.9")
+    assert "warning" not in site.take()
+    site.publish("rabbitmq", "4.3.10")
+    assert "RabbitMQ 4.3.10 has not run with this release" in site.take()
 
 
 @pytest.mark.parametrize("is_expired", [False, True])
@@ -227,7 +258,7 @@ def test_a_missing_program_is_named(site, monkeypatch):
 
 def test_a_source_without_the_pinned_file_is_not_taken_for_up_to_date(site):
     (site.files / NAMES["consul"].format(version="2.1.0")).unlink()
-    assert_refused(site, "nor a newer patch exists")
+    assert_only_erlang_is_taken(site, "nor a newer patch exists")
 
 
 def test_a_server_that_refuses_is_not_taken_for_up_to_date(site, monkeypatch):
@@ -263,6 +294,7 @@ def test_a_construct_gets_settings_that_it_accepts(site, monkeypatch, words):
     monkeypatch.setitem(CHECKSUMS, site.url(NAMES["consul"].format(version="2.1.0")), checksum(b"2.1.0"))
     monkeypatch.setattr(command, "find_environment", lambda _: load_environment("production"))
     site.publish("consul", "2.1.1")
+    site.publish("rabbitmq", "4.4.0", "4.4.2")
 
     settings = json.loads(site.run(*words).stdout.partition("settings=")[2])
     assert settings["versions"] == {

@@ -58,8 +58,8 @@ REFUSED = [
     wrong("a server before 4.0", {**ARCHIVED, RABBITMQ: "3.13.7", PLUGIN: "3.13.0"}, RABBITMQ, "below 4.0"),
     wrong("a server release of two numbers", {RABBITMQ: "4.2"}, RABBITMQ, "three numbers"),
     wrong("a server release with a letter", {RABBITMQ: "4.2.9-rc.1"}, RABBITMQ, "three numbers"),
-    wrong("Erlang 28 for 4.3.5", {RABBITMQ: "4.3.5", ERLANG: "28.0"}, ERLANG, "a running one cannot be upgraded"),
-    wrong("Erlang 29 for 4.3.6", {RABBITMQ: "4.3.6", ERLANG: "29.1.3"}, ERLANG, "27.0 to 28.x"),
+    wrong("Erlang 28 for 4.2", {**ARCHIVED, ERLANG: "28.0"}, ERLANG, "a running one cannot be upgraded"),
+    wrong("Erlang 26 for 4.3.9", {RABBITMQ: "4.3.9", ERLANG: "26.2.5"}, ERLANG, "27.0 to 29.x"),
     wrong("Erlang 30 for the default", {ERLANG: "30.0"}, ERLANG, "27.0 to 29.x"),
     wrong("Erlang 26 for 4.2.9, which does not start on it", {**ARCHIVED, ERLANG: "26.2.5"}, ERLANG, "27.0 to 27.x"),
     wrong(
@@ -141,7 +141,7 @@ REFUSED = [
         "the address of another release",
         {"versions.erlang.source": "https://example.com/erlang-27.3.4.1.rpm"},
         "versions.erlang.source",
-        "does not contain the version 27.3.4.19",
+        "does not contain the version 27.3.4.21",
     ),
     wrong(
         "the address of a release that begins alike",
@@ -196,15 +196,17 @@ def test_a_wrong_profile_is_refused(tmp_path: Path, name: str, changes: Changes,
             "production", {**ARCHIVED, RABBITMQ: "4.1.0", PLUGIN: "4.1.0", ERLANG: "27.0"}, id="4.1 on Erlang 27"
         ),
         pytest.param("production", ARCHIVED, id="the archived plugin, for who must have it"),
-        pytest.param("production", {RABBITMQ: "4.3.6", ERLANG: "28.5.0.9"}, id="Erlang 28 from 4.3.6 on"),
-        pytest.param("production", {RABBITMQ: "4.3.7", ERLANG: "29.1.3"}, id="Erlang 29 from 4.3.7 on"),
-        pytest.param("production", {ERLANG: "27.3.4.20"}, id="a newer patch of the default Erlang"),
+        pytest.param(
+            "production", {RABBITMQ: "4.3.6", ERLANG: "28.5.0.9"}, id="a running cluster of 4.3.6 on Erlang 28"
+        ),
+        pytest.param("production", {RABBITMQ: "4.3.9", ERLANG: "29.1.3"}, id="Erlang 29 for 4.3.9"),
+        pytest.param("production", {ERLANG: "27.3.4.22"}, id="a newer patch of the default Erlang"),
         pytest.param("production", {RABBITMQ: "4.3.2", ERLANG: "26.2"}, id="4.3.2 still started on Erlang 26.2"),
         pytest.param("production", {"versions.consul.version": "2.0.4", CONSUL_SHA256: "a" * 64}, id="Consul 2.0"),
         pytest.param("local", {ERLANG: "30.0"}, id="what a distribution builds its RabbitMQ for"),
         pytest.param(
             "production",
-            {"versions.erlang.source": "https://example.com/erlang-27.3.4.19-1.el9.x86_64.rpm"},
+            {"versions.erlang.source": "https://example.com/erlang-27.3.4.21-1.el9.x86_64.rpm"},
             id="an address that spells release and architecture out",
         ),
         pytest.param(
@@ -222,7 +224,7 @@ def test_releases_that_fit_are_accepted(tmp_path: Path, name: str, changes: Chan
     load(tmp_path, name, changes)
 
 
-@pytest.mark.parametrize("erlang", ["27.3.4.19", "29.1.2"])
+@pytest.mark.parametrize("erlang", ["27.3.4.21", "29.1.2"])
 def test_an_untested_series_needs_only_an_opt_in(erlang: str, tmp_path: Path) -> None:
     changes = {RABBITMQ: "4.5.1", ERLANG: erlang, "versions.rabbitmq.allow_untested_series": "4.5"}
     programs = load(tmp_path, "production", changes).programs
@@ -248,26 +250,8 @@ def test_an_untested_series_warns_that_it_turns_failover_off(tmp_path, version, 
     assert ("failover part off" in warnings(environment).get(opt_in, "")) == warns
 
 
-@pytest.mark.parametrize(
-    ("server", "erlang", "fixed"),
-    [
-        ("4.3.6", "28.5.0.9", "4.3.8"),
-        ("4.3.7", "28.0", "4.3.8"),
-        ("4.4.0", "28.0", "4.4.1"),
-        ("4.3.8", "28.0", None),
-        ("4.4.1", "28.0", None),
-        ("4.3.7", "27.3.4.19", None),
-        ("4.3.7", "29.1.3", None),
-    ],
-)
-def test_a_broker_that_can_hang_on_erlang_28_loads_with_a_warning(tmp_path, server, erlang, fixed):
-    opt_in = {"versions.rabbitmq.allow_untested_series": "4.4"} if server.startswith("4.4") else {}
-    warning = warnings(load(tmp_path, "production", {RABBITMQ: server, ERLANG: erlang, **opt_in})).get(ERLANG)
-
-    if fixed:
-        assert f"Use RabbitMQ {fixed} or later" in warning
-    else:
-        assert warning is None
+def test_the_opt_in_for_a_series_that_is_now_tested_still_loads(tmp_path):
+    assert warnings(load(tmp_path, "production", {"versions.rabbitmq.allow_untested_series": "4.4"})) == {}
 
 
 def test_releases_compare_by_number() -> None:
@@ -287,7 +271,7 @@ def test_readiness_is_asked_of_servers_that_know_the_question(tmp_path: Path, re
 def test_an_address_is_made_of_release_and_machine() -> None:
     production = load_environment("production", ENVIRONMENTS)
     url = str(production.programs["erlang"].url)
-    assert url.endswith("/v27.3.4.19/erlang-27.3.4.19-1.el9.x86_64.rpm")
+    assert url.endswith("/v27.3.4.21/erlang-27.3.4.21-1.el9.x86_64.rpm")
     assert production.versions.programs("arm64")["erlang"].url == url.replace("x86_64", "aarch64")
 
 
