@@ -26,7 +26,7 @@ NEW_CONSUL = "consul_2.1.1_linux_amd64.zip"
 CHECKSUMS = "consul_2.1.1_SHA256SUMS"
 PASSED = {step.name: Outcome(1, [], True) for step in STEPS if step != UPGRADE}
 FILES = {
-    "rabbitmq-server-4.3.8-1.el8.noarch.rpm": RPM,
+    "rabbitmq-server-4.4.2-1.el8.noarch.rpm": RPM,
     "erlang-27.3.4.19-1.el9.x86_64.rpm": RPM,
     "consul_2.1.0_linux_amd64.zip": b"old",
     "rabbitmq-release-signing-key.asc": b"key",
@@ -76,7 +76,8 @@ def run(capsys, directory, *words):
         (["production", "--rabbitmq=4.4"], "not a version of three numbers"),
         (["production", "--consul=v2.1.1"], "versions.consul.version"),
         (["production", "--rabbitmq=4.2.9"], "Set RABBITMQ to a release of 4.3 or later"),
-        (["production", "--rabbitmq=4.3.7"], "cannot be downgraded"),
+        (["production", "--rabbitmq=4.3.9"], "cannot be downgraded"),
+        (["production", "--rabbitmq=4.4.1"], "has published vulnerabilities"),
         (["production", "--rabbitmq=4.6.0"], "can join a cluster of 4.5 only"),
         (["production", "--erlang=30.0"], "runs on Erlang 27.0 to 29.x"),
     ],
@@ -90,7 +91,7 @@ def test_bad_input_is_refused_before_any_download(capsys, monkeypatch, words, me
 @pytest.mark.parametrize(
     ("files", "words", "message"),
     [
-        ({}, ["--rabbitmq=4.3.9"], "4.3.9-1.el8.noarch.rpm cannot be downloaded: HTTP Error 404"),
+        ({}, ["--rabbitmq=4.4.3"], "4.4.3-1.el8.noarch.rpm cannot be downloaded: HTTP Error 404"),
         ({"erlang-27.3.4.19-1.el9.x86_64.rpm": b"<html>"}, [], "not an RPM package"),
         ({"consul_2.1.0_linux_amd64.zip": b"changed"}, [], "has the SHA-256"),
         ({NEW_CONSUL: b"new"}, ["--consul=2.1.1"], "consul_2.1.1_SHA256SUMS cannot be downloaded"),
@@ -115,11 +116,11 @@ def test_the_lines_for_the_environment_file_have_the_publishers_checksum_and_the
     (upstream / NEW_CONSUL).write_bytes(b"new")
     (upstream / CHECKSUMS).write_text(f"{'1' * 64}  other.zip\n{digest}  {NEW_CONSUL}\n")
     hashicorp.sign(upstream / CHECKSUMS)
-    (upstream / "rabbitmq-server-4.4.1-1.el8.noarch.rpm").write_bytes(RPM)
-    current, candidate = releases.choose("production", {"rabbitmq": "4.4.1", "consul": "2.1.1"}, tmp_path)
+    (upstream / "rabbitmq-server-4.5.0-1.el8.noarch.rpm").write_bytes(RPM)
+    current, candidate = releases.choose("production", {"rabbitmq": "4.5.0", "consul": "2.1.1"}, tmp_path)
     lines = releases.changes(current, releases.fetch(candidate, tmp_path / "downloads", print))
     assert yaml.safe_load("\n".join(lines))["versions"] == {
-        "rabbitmq": {"version": "4.4.1"},
+        "rabbitmq": {"version": "4.5.0", "allow_untested_series": "4.5"},
         "consul": {"version": "2.1.1", "sha256": digest},
     }
 
@@ -127,7 +128,7 @@ def test_the_lines_for_the_environment_file_have_the_publishers_checksum_and_the
 def test_the_archived_plugin_goes_with_its_series(tmp_path):
     (tmp_path / "production.yaml").write_text(json.dumps(changed("production", ARCHIVED)))
     assert "  # remove delayed_plugin" in releases.changes(
-        *releases.choose("production", {"rabbitmq": "4.3.8"}, tmp_path)
+        *releases.choose("production", {"rabbitmq": "4.3.9"}, tmp_path)
     )
 
 
@@ -163,7 +164,7 @@ def test_only_tests_that_ran_and_passed_count(tmp_path, body, expected):
 @pytest.mark.parametrize("upgrade", [Outcome(1, [], True), Outcome(0, ["test_it"], True), None])
 def test_the_lines_are_given_only_if_every_step_passed(upgrade):
     outcomes = PASSED | ({UPGRADE.name: upgrade} if upgrade else {})
-    site = SimpleNamespace(outcomes=outcomes, log_of=str, left_out=[])
+    site = SimpleNamespace(outcomes=outcomes, log_of=str, left_out=[], changed=[])
     versions = releases.choose("production", {"rabbitmq": "4.4.3"}, ENVIRONMENTS)
     is_qualified, lines = command.verdict(site, "production", *versions)
     assert is_qualified == ("    version: 4.4.3" in lines) == (upgrade == Outcome(1, [], True))
@@ -172,10 +173,13 @@ def test_the_lines_are_given_only_if_every_step_passed(upgrade):
 @pytest.mark.parametrize("failures", [[], ["test_of_that_guard"]])
 def test_a_guard_that_is_left_out_is_named_and_only_a_failing_test_disqualifies(failures):
     outcomes = PASSED | {"plugin": Outcome(1, failures, True)}
-    site = SimpleNamespace(outcomes=outcomes, log_of=str, left_out=["m:f/1: a queue can crash"])
+    site = SimpleNamespace(
+        outcomes=outcomes, log_of=str, left_out=["m:f/1: a queue can crash"], changed=["m:g/2 differs"]
+    )
     is_qualified, lines = command.verdict(site, "production", *releases.choose("production", {}, ENVIRONMENTS))
     assert is_qualified == (not failures)
     assert "warning  m:f/1: a queue can crash" in lines
+    assert "changed  m:g/2 differs" in lines
     assert any("without the guards" in line for line in lines) == is_qualified
 
 

@@ -29,6 +29,7 @@ from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
 from rabbitmq_ec2.settings.versions import Versions
 from tests.lab.deployed import PROJECT, copy_project
+from tests.lab.plugin.guard_digests import changed_functions
 from tests.lab.qualify.guards import LEFT_OUT
 from tests.lab.qualify.releases import ARCHITECTURE, PROGRAMS, broker_recipe, changes, choose, fetch, served
 from tests.lab.qualify.steps import BROKER_STEPS, CLUSTER, CLUSTER_FEATURES, STEPS, UPGRADE, Step
@@ -77,6 +78,8 @@ class Site:
         self.outcomes: dict[str, Outcome] = {}
         self.left_out: list[str] = []
         """A line for each of the plugin's guards that does not fit these versions."""
+        self.changed: list[str] = []
+        """A line for each guarded function whose text differs from that of the nearest version that has run."""
         self._settings = yaml.safe_load((self.project / "environments/local.yaml").read_text())
         for file in (self.project / "environments").iterdir():
             file.unlink()
@@ -135,6 +138,7 @@ def run_tests(site: Site, current: Versions, candidate: Versions, files: Path, p
 
     image = ensure_image(cache_directory(), broker_recipe(candidate, files), say)
     site.variables["BROKER_IMAGE"] = str(image)
+    site.changed = changed_functions(image)
     site.test(CLUSTER_FEATURES)
     for step in BROKER_STEPS:
         site.test(step, OWN_NETWORK)
@@ -164,6 +168,7 @@ def verdict(site: Site, name: str, current: Versions, candidate: Versions) -> tu
         else:
             lines.append(f"passed   {title}")
     lines += [f"warning  {line}" for line in site.left_out]
+    lines += [f"changed  {line}" for line in site.changed]
     if any(step not in site.outcomes or site.outcomes[step].failures for step in steps):
         return False, [*lines, "", f"Not qualified: {describe(candidate)}."]
     without = ", without the guards that the warnings name" if site.left_out else ""

@@ -16,7 +16,7 @@ from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.versions.publishers import listed_checksum
 from rabbitmq_ec2.settings.checked_file import check, find
 from rabbitmq_ec2.settings.environment import Environment
-from rabbitmq_ec2.settings.load import RULES, load_environment
+from rabbitmq_ec2.settings.load import DEPLOYMENT_RULES, RULES, load_environment
 from rabbitmq_ec2.settings.versions import DISTRIBUTION, HASHICORP, Versions
 from rabbitmq_ec2.settings.yaml_document import Document
 
@@ -62,7 +62,7 @@ def choose(name: str, wanted: Mapping[str, str], directory: Path) -> tuple[Versi
         profile.pop("delayed_plugin", None)
         if series(f"{major}.{minor}") not in TESTED_SERIES:
             server["allow_untested_series"] = f"{major}.{minor}"
-    candidate = check(Environment, document, RULES).versions
+    candidate = check(Environment, document, (*RULES, *DEPLOYMENT_RULES)).versions
 
     before, after = ({program: one.artifacts[program].version for program in PROGRAMS} for one in (current, candidate))
     for blocker in version_blockers([before], after, is_pinned=True):
