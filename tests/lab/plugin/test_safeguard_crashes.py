@@ -45,10 +45,12 @@ timer:sleep(2000).
 """A replica stores its applied index with each tick. The file gets that up to 5 s later."""
 
 BREAK_FANOUT = """
-{ok, Module, Code} = compile:forms([{attribute, 0, module, rabbit_exchange_type_fanout}]),
+Forms = [{attribute, 0, module, rabbit_exchange_type_fanout}, {attribute, 0, export, [{description, 0}]},
+         {function, 0, description, 0, [{clause, 0, [], [], [{nil, 0}]}]}],
+{ok, Module, Code} = compile:forms(Forms),
 {module, _} = code:load_binary(Module, "", Code),
 """
-"""Leaves the exchange type without any function, like a plugin's type with a fault."""
+"""Leaves the exchange type only the function that the statistics call, like a plugin's type with a fault."""
 
 DEAD_LETTER_WORKERS = "[Worker || {_, Worker, _, _} <- supervisor:which_children(rabbit_fifo_dlx_sup)]"
 

@@ -93,6 +93,17 @@ REFUSED_FROM = {"segment-size": (4, 3, 7), "max-age": (4, 4, 0)}
 """RabbitMQ's own fix for these defects is to refuse the declaration."""
 
 
+ENCODE_OLD_NULL = """
+Name = {symbol, <<"x-mine">>},
+Sections = [{'v1_0.message_annotations', [{Name, null}]}, {'v1_0.data', <<"body">>}],
+Sent = iolist_to_binary([amqp10_framing:encode_bin(Section) || Section <- Sections]),
+{mc, mc_amqp, Data, Annotations} = mc:prepare(store, mc:init(mc_amqp, Sent, #{})),
+Stored = {mc, mc_amqp, setelement(2, Data, [{Name, undefined}]), Annotations},
+binary:match(iolist_to_binary(mc:protocol_state(Stored)), Sent) =/= nomatch.
+"""
+"""RabbitMQ 4.3.6 stores a null as `undefined`."""
+
+
 def parsed(lines):
     return [Case.parse(line.strip()) for line in lines.splitlines() if line.strip()]
 
@@ -163,6 +174,10 @@ def test_a_value_that_another_protocol_lacks_arrives_as_text(trial, publisher, s
             assert arrives(reader, text.encode()), protocol
             reader.accept()
     trial.team.delete("queues", queue)
+
+
+def test_a_null_annotation_that_4_3_6_stored_can_be_delivered(trial):
+    assert trial.broker.evaluate(ENCODE_OLD_NULL) == "true"
 
 
 def test_an_amqp_1_0_client_reads_a_queue_with_a_decimal_argument(trial):
