@@ -14,7 +14,7 @@
 may_replay(#user{tags = Tags} = User, VHost, Origin, Msg) ->
     Exchanges = [rabbit_misc:r(VHost, exchange, mc:exchange(Msg)) | routed_by(VHost, Origin)],
     Questions = [{User, XName, Key} || XName <- Exchanges, Key <- message_backup_terms:routing_keys(mc:routing_keys(Msg))],
-    lists:member(administrator, Tags) orelse lists:all(fun remembered/1, Questions).
+    rabbit_web_dispatch_access_control:is_admin(Tags) orelse lists:all(fun remembered/1, Questions).
 
 routed_by(VHost, {Queue, _} = Origin) ->
     case delayed_exchange_unroutable:is_origin(Origin) of

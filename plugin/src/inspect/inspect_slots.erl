@@ -11,7 +11,7 @@
 -spec take(messages | dead_letters | activity, #user{}) -> boolean().
 take(Work, #user{username = Username, tags = Tags}) ->
     Deadline = erlang:monotonic_time(millisecond) + ?PATIENCE,
-    Pools = pools(Work, Username, lists:member(administrator, Tags)),
+    Pools = pools(Work, Username, rabbit_web_dispatch_access_control:is_admin(Tags)),
     lists:all(fun({Pool, Size}) -> take(Pool, Size, Deadline) end, Pools).
 
 %% No user can take all of the teams' slots, and the teams cannot keep an operator out. A replay can take minutes, so
