@@ -1,7 +1,8 @@
 """Closes the connections that lose access when a login's permissions change.
 
-RabbitMQ checks a permission when a consumer starts and then remembers it, so an open connection keeps what it had. The
-ledger records each loss before the change. Any agent can thus finish the job, also on a node that was away.
+RabbitMQ checks a permission when a consumer starts and then remembers it, so an open connection keeps what it had. From
+4.3.9 on, it closes the connections for any change of a pattern, but not on a node that is away, and not for a tag. The
+ledger records each loss before the change. Any agent can thus finish the job.
 """
 
 from __future__ import annotations
@@ -13,7 +14,6 @@ from contextlib import contextmanager
 from rabbitmq_ec2.cluster.applied_objects import Loss
 from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.journal import log
-from rabbitmq_ec2.node.reconcile.patterns import covers
 from rabbitmq_ec2.node.reconcile.run import Run
 
 AT_ONCE = 32
@@ -94,5 +94,5 @@ def _rights(broker: Broker, login: str, vhost: str) -> Rights:
 
 
 def _is_narrowed(before: Rights, after: Rights) -> bool:
-    """Without any rights, the login may not even connect."""
-    return not after or not all(covers(after[right], pattern) for right, pattern in before.items())
+    """As in RabbitMQ, any change of a pattern counts. Without any rights, the login may not even connect."""
+    return not after or any(pattern and after[right] != pattern for right, pattern in before.items())

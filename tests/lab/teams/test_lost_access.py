@@ -6,17 +6,16 @@ from types import SimpleNamespace
 import pika
 import pytest
 
-from rabbitmq_ec2.cluster import loopback
+from rabbitmq_ec2.cluster import listings, loopback
 from rabbitmq_ec2.cluster.backup.definitions import DEFINITIONS_API, export
 from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import Declarations, User
-from rabbitmq_ec2.cluster.listings import USERS_API
 from rabbitmq_ec2.node.credentials.logins import Login
 from rabbitmq_ec2.node.credentials.users import copy_user
 from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.node.reconcile.users import Users, _Secret
 from tests.lab.queues.test_queue_semantics import eventually, management
-from tests.lab.support.brokers import AMQP, API, broker_version
+from tests.lab.support.brokers import AMQP, API
 from tests.lab.support.wire_clients import CLOSED, SILENT, Mqtt, Stomp, Stream
 from tests.lab.teams import test_protocol_limits
 from tests.lab.teams.test_protocol_limits import PORTS, team
@@ -128,12 +127,12 @@ def test_the_connections_that_lose_access_are_closed_and_no_others(broker, user,
         assert other_user() == unchanged() == PROTOCOLS
 
 
-def test_only_rabbitmq_closes_connections_for_a_wider_permission(broker):
+def test_a_wider_permission_closes_them_too(broker):
     deploy(broker, widened={"billing": FULL | {"read": r"^(due|events|amq\.topic|mqtt-.*)$"}})
 
     with consumers(broker, "widened", "billing") as still_open:
         deploy(broker, widened={"billing": FULL})
-        eventually(lambda: still_open() == (() if broker_version() >= (4, 3, 9) else PROTOCOLS))
+        eventually(lambda: still_open() == ())
 
 
 def test_writing_the_same_access_again_closes_nothing(broker):
@@ -157,11 +156,19 @@ def test_writing_the_same_access_again_closes_nothing(broker):
 def test_only_an_administrator_reads_password_hashes(broker, tag):
     broker.api("PUT", "users/curious", {"password": "curious", "tags": tag})
 
-    answer = loopback.request("GET", f"/api/{USERS_API}", port=broker.port(API), login=("curious", "curious"))
+    path = f"/api/{listings.USERS_API}"
+    answer = loopback.request("GET", path, port=broker.port(API), login=("curious", "curious"))
 
     assert answer.status == 401
     exported = {user["name"]: user for user in broker.api("GET", "definitions")["users"]}
-    assert {user["name"]: user for user in broker.api("GET", USERS_API)} == exported
+    assert {user["name"]: user for user in broker.api("GET", listings.USERS_API)} == exported
+
+
+def test_a_user_can_be_changed_without_the_plugins_listing(broker, monkeypatch):
+    monkeypatch.setattr(listings, "USERS_API", "not-offered")
+    deploy(broker, plain={"billing": FULL})
+    deploy(broker, plain={"billing": FULL | {"read": "^$"}})
+    assert broker.api("GET", "permissions/billing/plain")["read"] == "^$"
 
 
 def test_a_removed_user_is_disconnected(broker):

@@ -1,8 +1,6 @@
 """Which connections the agent closes when permissions change. tests/lab/teams/test_lost_access.py has the protocols."""
 
 import bisect
-import itertools
-import random
 import re
 import threading
 from dataclasses import replace
@@ -13,7 +11,6 @@ from rabbitmq_ec2.cluster import loopback
 from rabbitmq_ec2.cluster.applied_objects import LEDGER, Ledger
 from rabbitmq_ec2.cluster.declarations import User
 from rabbitmq_ec2.cluster.loopback import Answer
-from rabbitmq_ec2.node.reconcile.patterns import covers
 from rabbitmq_ec2.node.tasks.apply_declarations import ApplyDeclarations
 from tests.unit.node.test_node_declarations import SHOP, Cluster, declared
 from tests.unit.node.world import NODE, PEERS
@@ -93,7 +90,7 @@ def test_only_that_logins_connections_to_that_virtual_host_are_closed_and_only_o
     assert Ledger.read(cluster.host.table).losses == []
 
     cluster.closed.clear()
-    assert (cluster.allow(FULL, tags=["management"]), cluster.closed) == ([], [])
+    assert (cluster.allow(left, tags=["management"]), cluster.closed) == ([], [])
 
 
 def test_a_second_login_that_is_revoked_loses_its_connections(cluster):
@@ -152,52 +149,13 @@ def test_a_returning_node_closes_the_connections_of_removed_users_even_if_none_i
     assert sorted(cluster.closed) == sorted(one["name"] for one in cluster.connections)
 
 
-@pytest.mark.parametrize(
-    ("narrow", "wide"),
-    [
-        ("", "^due$"),
-        ("^$", "(?i)due"),
-        ("(?i)due", ".*"),
-        ("^due$", "^.*$"),
-        ("^due$", "^(due|late)$"),
-        ("^due$", "^due$|^late$"),
-        ("^due$", "^due"),
-        (r"^orders(\..*)?$", r"^(orders|billing)(\..*)?$"),
-        (r"^a(?:-[a-z)]+|x)*$", r"^a(?:-[a-z)]+|x)*$|^b$"),
-        (r"^orders\.eu\..*", r"^orders\..*"),
-        (r"^(a|b)-[0-9]+$", r"^(?:c|b|a)-[0-9]+(-retry|)$"),
-    ],
-)
-def test_a_wider_pattern_is_recognized(narrow, wide):
-    assert covers(wide, narrow)
-    assert not covers(narrow, wide)
+def test_a_first_right_closes_nothing(cluster):
+    cluster.allow(FULL | {"read": ""})
+    cluster.closed.clear()
+    assert (cluster.allow(FULL), cluster.closed) == ([], [])
 
 
-def test_no_pattern_that_loses_a_name_counts_as_wider():
-    pieces = [
-        "a",
-        "b",
-        "a",
-        "b",
-        "^",
-        "$",
-        ".*",
-        ".",
-        "|",
-        "(a|b)",
-        "(a|)",
-        "(a|b)*",
-        "a*",
-        "b?",
-        "[^a]",
-        "(?!a)",
-        "a{2}",
-    ]
-    names = ["".join(one) for size in range(1, 5) for one in itertools.product("abc", repeat=size)]
-    chance = random.Random(1)
-    patterns = {"".join(chance.choices(pieces, k=chance.randint(1, 4))) for _ in range(150)}
-    matched = {pattern: {name for name in names if re.search(pattern, name)} for pattern in patterns}
-
-    wider = [(new, old) for new, old in itertools.permutations(patterns, 2) if covers(new, old)]
-    assert len(wider) > len(patterns)
-    assert [(new, old) for new, old in wider if not matched[old] <= matched[new]] == []
+def test_unchanged_permissions_are_not_written_again_even_by_a_new_agent(cluster):
+    cluster.agent = ApplyDeclarations(cluster.host)
+    assert (cluster.allow(FULL), cluster.closed) == ([], [])
+    assert [change for change in cluster.changes if change.endswith(("/audit", "/orders"))] == []
