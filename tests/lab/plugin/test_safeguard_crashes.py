@@ -31,9 +31,15 @@ ENQUEUE_FOREVER = """
 Content = rabbit_basic:build_content(rabbit_basic:properties([]), <<"kept">>),
 {ok, Message} = mc_amqpl:message(rabbit_misc:r(<<"/">>, exchange, <<>>), <<"payments">>, Content),
 Enqueue = quorum_compat_queue:make({enqueue, mc:prepare(store, mc:set_ttl(1 bsl 62, Message))}),
-catch ra:process_command({'%2F_payments', node()}, Enqueue).
+catch ra:process_command({'%2F_payments', node()}, Enqueue),
+Consumer = {<<"patient">>, spawn(timer, sleep, [600000])},
+Checkout = rabbit_fifo:make_checkout(Consumer, {auto, {simple_prefetch, 1}}, #{args => [], timeout => 1 bsl 62}),
+catch ra:process_command({'%2F_payments', node()}, Checkout).
 """
-"""What a `message-ttl` policy of "never" writes to the log. A client could not close its channel afterward."""
+"""What a `message-ttl` policy and a consumer timeout of "never" write to the log. RabbitMQ 4.4 survives only the first.
+
+A client could not close its channel afterward.
+"""
 
 KILL_ONCE_APPLIED = """
 Before = whereis('%2F_expiring'),
@@ -188,6 +194,7 @@ def test_a_timeout_of_never_survives_the_loss_of_the_consumers_node(brokers):
 
 @pytest.mark.expects_crash(process="rabbit_mqtt_retainer", reason="killed", loops=True)
 @pytest.mark.expects_crash(process="rabbit_mqtt_sup|tcp_listener|ranch_|application_master", reason="killed")
+@pytest.mark.expects_crash(process="rabbit_mqtt_qos0_queue_cleanup", reason="killed")
 def test_one_virtual_hosts_retained_messages_cannot_end_mqtt_and_a_stopped_plugin_returns(tmp_path):
     image = broker_image()
     with plain_brokers(image, tmp_path, count=1, cluster=22, plugins=[NAME, "rabbitmq_mqtt"]) as broker:
