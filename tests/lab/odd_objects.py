@@ -20,6 +20,7 @@ FAR_TIMER = Pattern("ra_server_proc", "erlang.start_timer.*ra_server", loops=Tru
 """The crash report of a queue whose deadline overflows a timer."""
 UNLISTABLE = (
     Pattern("request_process", "invalid_byte.*thoas_encode"),
+    Pattern("request_process", "json:unexpected_utf8"),  # 4.4
     Pattern("request_process", "rabbit_mgmt_format:pack_binding_props"),
     Pattern("request_process", "list_to_binary.*in call from rabbit_mgmt_util"),
 )
