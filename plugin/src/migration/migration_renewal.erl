@@ -51,7 +51,7 @@ handle_info(_, Workers) ->
 %% A URI without a host would reach any virtual host of this cluster. The CLI and an import of definitions pass no user.
 -spec validate(binary(), binary(), binary(), term(), rabbit_types:user() | none) -> ok | {error, string(), []}.
 validate(_, _, _, _, #user{tags = Tags}) ->
-    case lists:member(administrator, Tags) of
+    case rabbit_web_dispatch_access_control:is_admin(Tags) of
         true -> ok;
         false -> {error, "only an administrator can set this parameter", []}
     end;
