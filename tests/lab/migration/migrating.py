@@ -151,6 +151,11 @@ class Migrating(ExitStack):
         assert run.problems == []
 
     def _remove(self):
+        # A shovel whose virtual host is deleted under it leaves a crash report.
+        for item in self.target.api("GET", "parameters"):
+            if (item["component"], item["vhost"]) == ("shovel", self.vhost):
+                self.target.api("DELETE", f"parameters/shovel/{self.vhost}/{quoted(item['name'])}")
+
         for side in (self.target, self.source):
             side.api("DELETE", f"vhosts/{self.vhost}")
             for kind in ("users", "global-parameters"):

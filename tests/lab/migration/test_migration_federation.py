@@ -24,6 +24,8 @@ pytestmark = [
         reason="unexpected_delivery_and_no_default_consumer|reached_max_restart_intensity",
         loops=True,
     ),
+    # From 4.3.9 on, the source closes a link's connection when `federate` changes its permissions.
+    pytest.mark.expects_crash(process="rabbit_federation_link_sup", reason="shutdown, ?restart"),
 ]
 
 
