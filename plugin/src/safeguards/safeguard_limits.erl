@@ -1,5 +1,5 @@
 %% Ends the loop in which a drop-head queue drops messages until it is within its limit. Delayed messages count toward
-%% that limit and cannot be dropped, so RabbitMQ would loop forever once they alone exceed it.
+%% that limit, and RabbitMQ 4.3 cannot drop them, so it would loop forever once they alone exceed it.
 %%
 %% This runs in the replicated state machine. It acts only after a pass of the loop that changed nothing, so every
 %% command that a replica without the guard finishes has the same result here.
@@ -20,5 +20,5 @@ evaluate_limit(Evaluate, Index, Before, State, Effects) ->
 drop_head(Drop, State, Effects) ->
     case Drop(State, Effects) of
         {State, Effects} -> throw({?MODULE, State, Effects});
-        Dropped -> Dropped
+        {Next, More} -> {Next, safeguard_dropped_delays:keep(State, More)}
     end.

@@ -1,6 +1,7 @@
 """Limits, transactions and consumer timeouts lose no message and stop no queue, also after an import."""
 
 import time
+from ast import literal_eval
 from contextlib import contextmanager
 from uuid import uuid4
 
@@ -15,11 +16,28 @@ from rabbitmq_ec2.node.reconcile.run import Run
 from tests.lab.ordinary_applications import queue
 from tests.lab.queues.combinations.wire import Wire
 from tests.lab.queues.test_queue_semantics import depth, drain, eventually, management, queue_names, send, set_policy
-from tests.lab.support.brokers import AMQP, broker_image, plain_brokers
+from tests.lab.support.brokers import AMQP, broker_image, broker_version, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("safeguard queues")]
 
 SWEEPER = "element(2, hd(supervisor2:which_children(plugin_part_compatibility)))"
+
+COUNTS = """
+{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"%s">>)),
+{ok, #{num_ready_messages := Ready, num_delayed_messages := Delayed}} = quorum_compat_queue:query(Q, overview),
+[Ready, Delayed].
+"""
+
+SEND_OVER_AMQP_10 = """
+{ok, Connection} = amqp10_client:open_connection(#{address => "127.0.0.1", port => %d, container_id => <<"test">>,
+                                                   sasl => {plain, <<"guest">>, <<"guest">>}}),
+{ok, Session} = amqp10_client:begin_session_sync(Connection),
+{ok, Sender} = amqp10_client:attach_sender_link_sync(Session, <<"s">>, <<"/queues/%s">>),
+receive {amqp10_event, {link, Sender, credited}} -> ok end,
+Message = amqp10_msg:new(<<"tag">>, <<"body">>),
+ok = amqp10_client:send_msg(Sender, amqp10_msg:set_message_annotations(#{<<"x-opt-delivery-time">> => %d}, Message)),
+receive {amqp10_disposition, {accepted, _}} -> amqp10_client:close_connection(Connection) end.
+"""
 
 
 @pytest.fixture(scope="module")
@@ -321,12 +339,110 @@ def test_an_imported_export_leaves_the_virtual_host_usable(broker):
             assert policy["definition"] == {"max-length-bytes": 10**7}
 
 
+# -- Delivery times, which a quorum queue keeps from RabbitMQ 4.4 on --
+
+
+def due_in(seconds, unit=1000):
+    return {"x-opt-delivery-time": int(unit * (time.time() + seconds))}
+
+
+def ready_and_delayed(broker, name):
+    return tuple(literal_eval(broker.evaluate(COUNTS % name)))
+
+
+def waiting(count):
+    """The ready and delayed messages of a queue that may hold so many back."""
+    return (0, count) if broker_version() >= (4, 4) else (count, 0)
+
+
+@pytest.fixture
+def dead_letters(channel):
+    channel.queue_purge("dead-letter")
+    return lambda: depth(channel, "dead-letter")
+
+
+@pytest.mark.parametrize("ttl", [{}, {"message_ttl": 60_000}])
+def test_a_message_that_outlives_its_wait_is_delivered_when_it_is_due(broker, channel, name, ttl):
+    queue(channel, name, **ttl)
+    received, headers = consume(channel, name, auto_ack=True), due_in(1.5)
+
+    assert send(channel, name, headers=headers, expiration="60000") == 1
+
+    receive_until(channel, lambda: received)
+    assert broker_version() < (4, 4) or 1000 * time.time() >= headers["x-opt-delivery-time"]
+
+
+@pytest.mark.parametrize("source", ["argument", "policy", "expiration"])
+def test_a_message_that_would_expire_while_it_waits_is_ready_at_once(broker, channel, name, source):
+    if source == "policy":
+        set_policy(broker, name, {"message-ttl": 60_000})
+    queue(channel, name, **({"message_ttl": 60_000} if source == "argument" else {}))
+    headers = due_in(3600)
+
+    assert send(channel, name, 2, headers=headers, expiration="60000" if source == "expiration" else None) == 2
+
+    assert ready_and_delayed(broker, name) == (2, 0)
+    assert headers.items() <= channel.basic_get(name, auto_ack=True)[1].headers.items()
+
+
+@pytest.mark.parametrize("headers", [due_in(1, unit=10**6), {"x-opt-delivery-time": 2**63 - 1}], ids=["microseconds", "never"])
+def test_a_message_that_would_wait_for_centuries_is_ready_at_once(broker, channel, name, headers):
+    queue(channel, name)
+
+    assert send(channel, name, headers=headers) == 1
+
+    assert ready_and_delayed(broker, name) == (1, 0)
+
+
+def test_an_amqp_10_message_that_would_expire_while_it_waits_is_ready_at_once(broker, channel, name):
+    broker.load("rabbitmq_amqp_client")
+    queue(channel, name, message_ttl=60_000)
+
+    for seconds in (30, 3600):
+        broker.evaluate(SEND_OVER_AMQP_10 % (broker.port(AMQP), name, due_in(seconds)["x-opt-delivery-time"]))
+
+    assert ready_and_delayed(broker, name) == (1 + waiting(1)[0], waiting(1)[1])
+
+
+@pytest.mark.parametrize("delay", [0, 200], ids=["routed", "delayed"])
+def test_each_queue_decides_whether_its_copy_waits(broker, channel, name, delay):
+    channel.exchange_declare(name, "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+    for suffix, arguments in {"plain": {}, "expiring": {"message_ttl": 60_000}}.items():
+        queue(channel, f"{name}.{suffix}", **arguments)
+        channel.queue_bind(f"{name}.{suffix}", name)
+
+    assert send(channel, "", exchange=name, headers={"x-delay": delay, **due_in(3600)}) == 1
+
+    eventually(lambda: depth(channel, f"{name}.expiring") == 1, 20)
+    eventually(lambda: ready_and_delayed(broker, f"{name}.plain") == waiting(1), 20)
+
+
+@pytest.mark.parametrize("strategy", ["at-least-once", "at-most-once"])
+def test_a_dead_letter_does_not_wait_for_the_time_of_its_first_queue(channel, name, strategy):
+    queue(channel, f"{name}.dead")
+    dead_lettering = {"dead_letter_exchange": "", "dead_letter_routing_key": f"{name}.dead"}
+    queue(channel, name, message_ttl=1, dead_letter_strategy=strategy, **dead_lettering)
+
+    assert send(channel, name, headers=due_in(3600)) == 1
+
+    eventually(lambda: depth(channel, f"{name}.dead") == 1, 20)
+
+
+def test_a_message_that_a_client_moves_to_dead_letter_is_ready(channel, dead_letters):
+    assert send(channel, "", exchange="dead-letter", headers=due_in(3600)) == 1
+
+    assert dead_letters() == 1
+
+
 # -- Delayed messages above the limit. Last, because a queue that hangs takes a core --
 
 
 @pytest.mark.parametrize("limit", [{"max_length": 5}, {"max_length_bytes": 5}])
 @pytest.mark.parametrize("ending", ["nack", "close"])
-def test_a_drop_head_queue_keeps_working_when_more_than_its_limit_is_delayed(channel, name, limit, ending):
+def test_a_drop_head_queue_keeps_working_when_more_than_its_limit_is_delayed(
+    channel, name, dead_letters, limit, ending
+):
+    """From RabbitMQ 4.4 on, the queue drops the excess, which is then in `dead-letter`."""
     queue(channel, name, overflow="drop-head", delayed_retry_type="all", delayed_retry_min=1000, **limit)
     failing = channel.connection.channel()
     held = consume(failing, name)
@@ -340,15 +456,25 @@ def test_a_drop_head_queue_keeps_working_when_more_than_its_limit_is_delayed(cha
     else:
         failing.close()
 
-    receive_until(channel, lambda: len(retried) == 7)
+    receive_until(channel, lambda: len(retried) + dead_letters() == 7)
+    assert broker_version() >= (4, 4) or len(retried) == 7
     assert send(channel, name) == 1
-    receive_until(channel, lambda: len(retried) == 8)
+    receive_until(channel, lambda: len(retried) + dead_letters() == 8)
 
 
-@pytest.mark.parametrize("is_discard", [False, True])
-def test_a_drop_head_queue_keeps_confirming_messages_with_a_delivery_time(channel, name, is_discard):
-    """RabbitMQ delays these from 4.4 on, which `make qualify` can test."""
+def test_a_drop_head_queue_discards_ready_messages_but_no_scheduled_one(broker, channel, name, dead_letters):
     queue(channel, name, overflow="drop-head", max_length=5)
-    headers = {"x-opt-delivery-time": int(1000 * (time.time() + 3600))}
+    assert send(channel, name, 7) == 7
+    received = consume(channel, name, auto_ack=True)
+    receive_until(channel, lambda: len(received) == 5)
 
-    assert send(channel, "dead-letter.discard" if is_discard else name, 10, headers=headers) == 10
+    assert send(channel, name, 8, headers=due_in(3600)) == 8
+
+    expected = (5, 3, (0, 5)) if broker_version() >= (4, 4) else (13, 0, (0, 0))
+    receive_until(channel, lambda: (len(received), dead_letters(), ready_and_delayed(broker, name)) == expected)
+
+
+def test_the_discarding_queue_drops_messages_with_a_delivery_time(broker, channel, dead_letters):
+    assert send(channel, "dead-letter.discard", 10, headers=due_in(3600)) == 10
+
+    assert (ready_and_delayed(broker, "dead-letter.discard"), dead_letters()) == ((0, 0), 0)
