@@ -2,7 +2,7 @@
 -module(safeguard_stomp).
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
 -export([is_stomp/0, as_by_channel/1, consumer_arguments/2]).
--export([handle_info/3, handle_queue_actions/3]).
+-export([handle_info/3, handle_queue_actions/3, extend_transaction/5]).
 
 %% Whether the calling process is a STOMP connection.
 is_stomp() -> case get('$initial_call') of {rabbit_stomp_reader, _, _} -> plugin_parts:runs(?MODULE); _ -> false end.
@@ -39,3 +39,16 @@ handle_queue_actions(Handle, Actions, State) ->
     [self() ! {shutdown, rabbit_misc:format("~ts refused a message", [rabbit_misc:rs(QName)])}
      || {rejected, QName, _, _} <- Actions],
     Handle(Actions, State).
+
+%% RabbitMQ refuses each frame after a transaction's first 1,024, and then commits those. So it sees only the new frame.
+%% Its limit on the bytes of all transactions still applies.
+-spec extend_transaction(fun(), binary(), fun(), tuple(), tuple()) -> tuple().
+extend_transaction(Extend, Transaction, Action, Frame, State) ->
+    Key = {transaction, Transaction},
+    case get(Key) of
+        [_ | _] = LatestFirst ->
+            put(Key, []),
+            try Extend(Transaction, Action, Frame, State) after put(Key, get(Key) ++ LatestFirst) end;
+        _ ->
+            Extend(Transaction, Action, Frame, State)
+    end.
