@@ -44,6 +44,13 @@ end),
 receive declared -> ok after 20000 -> error(not_declared) end.
 """
 
+EXCHANGES = """
+IsListedExactly = rabbit_feature_flags:is_enabled(tie_binding_to_dest_with_keep_while_cond),
+[binary_to_atom(element(4, Name)) || Name <- rabbit_exchange:list_names(),
+ IsListedExactly orelse rabbit_khepri:exists(rabbit_db_exchange:khepri_exchange_path(Name))].
+"""
+"""Without that flag, stock RabbitMQ 4.4.2 goes on listing an auto-delete exchange that its store has deleted."""
+
 
 @contextmanager
 def three_brokers(directory, cluster, disabled_flag=""):
@@ -102,7 +109,7 @@ def queues(brokers, number=1):
 
 def exchanges(brokers, prefix):
     """The names that begin with `prefix`, without it."""
-    found = brokers.evaluate("[binary_to_atom(element(4, Name)) || Name <- rabbit_exchange:list_names()].")
+    found = brokers.evaluate(EXCHANGES)
     names = (name.strip(" \n'") for name in found.strip("[]").split(","))
     return {name.removeprefix(prefix) for name in names if name.startswith(prefix)}
 
