@@ -5,6 +5,7 @@
 import json
 import re
 import struct
+import time
 import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -129,6 +130,22 @@ def test_a_replay_counts_the_delayed_messages_of_a_drop_head_queue(tool, channel
 
     assert ids(drained(channel, "orders")) == names[:4]
     assert ids(drained(channel, DEAD_LETTER)) == names[4:]
+
+
+@only("operator ours", "library ours")
+def test_a_replay_of_scheduled_letters_overfills_no_drop_head_queue(tool, channel):
+    """From RabbitMQ 4.4 on, they wait in the queue although its consumer is idle."""
+    channel.queue_declare("orders", durable=True, arguments={"x-max-length": 5, "x-overflow": "drop-head"})
+    headers = {"x-failed-queue": "orders", "x-opt-delivery-time": int(1000 * (time.time() + 3600))}
+    for _ in range(8):
+        channel.basic_publish(DEAD_LETTER, "", b"", pika.BasicProperties(headers=headers))
+
+    with consuming(tool, "orders") as received:
+        outcome = tool(Act.REPLAY, apply=True)
+
+    assert outcome.counts.total() >= 3
+    await_delayed(tool, "orders", outcome.counts.total() - len(received))
+    await_ready(channel, DEAD_LETTER, 8 - outcome.counts.total())
 
 
 @only("operator ours", "library ours")
