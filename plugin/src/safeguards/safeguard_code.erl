@@ -7,7 +7,7 @@
 %% The node recompiles the guarded modules from their debug information when it compiles the plugin, and the broker loads
 %% them before it recovers any queue. RabbitMQ's own files stay as they are.
 -module(safeguard_code).
--export([guards/0, is_optional/1, is_guarded/1, build/1, load/0, unload/0, internal/2]).
+-export([guards/0, is_optional/1, is_guarded/1, build/1, load/0, load_missing/0, unload/0, internal/2]).
 
 -rabbit_boot_step({?MODULE, [{description, "guards around functions of RabbitMQ"},
                              {mfa, {?MODULE, load, []}},
@@ -95,6 +95,10 @@ load() ->
     remove_from_path(),
     lists:foreach(fun load/1, guarded()),
     add_to_path().
+
+%% For a plugin that is enabled later. The path stays as it is, because channels are running.
+-spec load_missing() -> ok.
+load_missing() -> lists:foreach(fun load/1, [Module || Module <- guarded(), not is_guarded(Module)]).
 
 add_to_path() ->
     Loaded = [code:is_loaded(Module) || Module <- [rabbit_channel, rabbit_amqqueue]],
