@@ -385,7 +385,9 @@ def test_a_message_that_would_expire_while_it_waits_is_ready_at_once(broker, cha
     assert headers.items() <= channel.basic_get(name, auto_ack=True)[1].headers.items()
 
 
-@pytest.mark.parametrize("headers", [due_in(1, unit=10**6), {"x-opt-delivery-time": 2**63 - 1}], ids=["microseconds", "never"])
+@pytest.mark.parametrize(
+    "headers", [due_in(1, unit=10**6), {"x-opt-delivery-time": 2**63 - 1}], ids=["microseconds", "never"]
+)
 def test_a_message_that_would_wait_for_centuries_is_ready_at_once(broker, channel, name, headers):
     queue(channel, name)
 
