@@ -32,7 +32,7 @@ class Api:
         world.cluster_runs(NODE, *PEERS)
         on = world.loopback.on
         world.declare()
-        on("GET /api/users", [])
+        on("GET /api/message-backup-users", [])
         on("GET /api/permissions", [])
         on("GET /api/whoami", {"name": "administrator"})
         on("GET /api/vhosts", [{"name": "/"}, {"name": "orders"}])
