@@ -198,11 +198,15 @@ return_stale(#{?MODULE := #wait{keeps = true}} = Shovel) ->
     Shovel;
 return_stale(#{?MODULE := #wait{line = Line} = Wait} = Shovel) ->
     Limit = erlang:monotonic_time(millisecond) - ?STALE,
-    {Stale, Fresh} = lists:splitwith(fun({_, _, Since}) -> Since < Limit end, queue:to_list(Line)),
+    IsStale = fun({_, Msg, Since}) -> Since < Limit andalso not is_from_stream(Msg) end,
+    {Stale, Fresh} = lists:partition(IsStale, queue:to_list(Line)),
     Shorter = Shovel#{?MODULE := Wait#wait{line = queue:from_list(Fresh)}},
     lists:foldl(fun({Tag, _, _}, Current) -> return(Tag, false, Current) end, Shorter, Stale).
 
 %% ---- The source ----
+
+%% A stream takes a return for an acknowledgment, and never delivers that message again.
+is_from_stream(Msg) -> mc:x_header(<<"x-stream-offset">>, Msg) =/= undefined.
 
 return(Tag, Multiple, #{source := #{module := rabbit_amqp091_shovel, current := {_, Channel, _}}} = Shovel) ->
     ok = amqp_channel:cast(Channel, #'basic.nack'{delivery_tag = Tag, multiple = Multiple, requeue = true}),

@@ -205,3 +205,42 @@ def test_a_long_wait_reaches_no_consumer_timeout(broker, source):
 
     assert route.receive() == list(range(BACKLOG))
     assert route.name not in str([node["consumer_timeouts"] for node in broker.api("GET", "plugin-status")])
+
+
+@pytest.mark.drill
+def test_a_long_wait_skips_no_message_of_a_stream(broker):
+    """A stream never delivers a returned message again, so the exchange's other queue would miss it."""
+    routes = {source: Route(broker, broker, count=0) for source in PROTOCOLS}
+    for source, route in routes.items():
+        route.source = f"{route.name}.stream"
+        declare(broker, route.source, {"x-queue-type": "stream"})
+        declare(broker, f"{route.name}.copies")
+        with broker.channel() as channel:
+            channel.exchange_declare(route.name, "fanout", durable=True)
+            for queue in (route.full, f"{route.name}.copies"):
+                channel.queue_bind(queue, route.name)
+            with pytest.raises(pika.exceptions.NackError):
+                publish(broker, route.full, range(BACKLOG))
+        route.start(broker, source, **{"dest-queue": None, "dest-exchange": route.name, "dest-exchange-key": "any"})
+
+    def has_started(route):
+        publish(broker, route.source, [-1])
+        return depth(broker, f"{route.name}.copies")
+
+    for route in routes.values():
+        eventually(lambda route=route: has_started(route))
+        publish(broker, route.source, range(BACKLOG))
+    time.sleep(25)
+
+    with broker.channel() as channel:
+        for route in routes.values():
+            channel.queue_unbind(route.full, route.name)
+    time.sleep(5)
+
+    missing = {}
+    with broker.channel() as channel:
+        for source, route in routes.items():
+            missing[source] = set(range(BACKLOG))
+            while body := channel.basic_get(f"{route.name}.copies", auto_ack=True)[2]:
+                missing[source].discard(int(body))
+    assert {source: len(numbers) for source, numbers in missing.items()} == dict.fromkeys(PROTOCOLS, 0)
