@@ -12,7 +12,7 @@ import pytest
 from pika.exceptions import ChannelClosedByBroker
 
 from rabbitmq_ec2.node.packages.compile_plugin import NAME
-from tests.lab.support.brokers import AMQP, broker_image, plain_brokers
+from tests.lab.support.brokers import AMQP, broker_image, broker_version, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("authorization")]
 
@@ -125,12 +125,15 @@ def test_topic_permissions_apply_to_a_delayed_topic_exchange(broker):
         publish("other.a")(channel)
         rights = {"exchange": "own-topics", "write": r"^{username}\.", "read": r"^{username}\."}
         broker.api("PUT", "topic-permissions/%2F/limited", rights)
+        time.sleep(1)
+        # From 4.3.9 on, RabbitMQ closes the connection itself.
+        closed = r"write access to topic 'other\.a'" if broker_version() < (4, 3, 9) else "permissions .* were changed"
+        with pytest.raises((ChannelClosedByBroker, pika.exceptions.ConnectionClosedByBroker), match=closed):
+            publish("other.a")(channel)
+    with broker.channel(user="limited") as channel:
         channel.queue_bind("own-topics", "own-topics", "limited.#")
         publish("limited.a", **{"x-delay": 100})(channel)
         assert next(channel.consume("own-topics", auto_ack=True, inactivity_timeout=10))[2] == b"x"
-        time.sleep(1)
-        with pytest.raises(ChannelClosedByBroker, match=r"write access to topic 'other\.a'"):
-            publish("other.a")(channel)
     for use in (
         publish("other.a", **{"x-delay": 100}),
         publish("limited.a", CC=["other.a"]),
