@@ -290,7 +290,8 @@ def test_a_letter_that_another_consumer_holds_is_not_replaced_by_the_next(tool, 
     names = letters(channel, 5)
     channel.basic_get(DEAD_LETTER)
 
-    assert purge(tool, limit=2).left == {"another consumer of the dead-letter queue has it": 1}
+    reason = "another consumer of the dead-letter queue has it, or it waits there for a retry or its delivery time"
+    assert purge(tool, limit=2).left == {reason: 1}
     assert ids(drained(channel, DEAD_LETTER)) == names[2:]
 
 
