@@ -161,6 +161,7 @@ def test_a_purge_counts_and_reports_the_letters_that_wait_for_a_retry(tool, chan
 
     assert (outcome.waiting, outcome.counts.total()) == (3, 0)
     assert "for a retry or" in " ".join([*outcome.left, *outcome.notes])
+    channel.queue_delete(DEAD_LETTER)  # later deployments to this broker declare it without these arguments
 
 
 @pytest.mark.parametrize("kind", ["quorum", "classic"])
