@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from rabbitmq_ec2.migration.definitions.policy_matching import QUORUM, STREAM
+from rabbitmq_ec2.cluster.policy_choice import QUORUM, STREAM
 
 LENGTHS = ("max-length", "max-length-bytes")
 LIFETIMES = ("message-ttl", "expires")

@@ -9,20 +9,15 @@ from typing import Any
 
 from rabbitmq_ec2.cluster import limits
 from rabbitmq_ec2.cluster.inheritance import with_inherited
+from rabbitmq_ec2.cluster.policy_choice import CLASSIC, EXCHANGE, QUORUM, STREAM, Series, merged
 from rabbitmq_ec2.migration.clusters.sides import PREFIX
 from rabbitmq_ec2.migration.definitions.drops import LENGTHS, LIFETIMES, dropping_keys
 from rabbitmq_ec2.migration.definitions.policy_matching import (
-    CLASSIC,
-    EXCHANGE,
     NEWEST,
-    QUORUM,
-    STREAM,
     Definitions,
     Matcher,
     Policy,
-    Series,
     kind_of,
-    merged,
     operator_policies_of,
     relevant,
     series_of,

@@ -1,4 +1,4 @@
-"""Which policy RabbitMQ applies to a queue or exchange (`rabbit_policy.erl`, 3.8 to 4.4)."""
+"""Which of the policies in a definitions export apply to a queue or exchange."""
 
 import re
 from collections import defaultdict
@@ -7,6 +7,20 @@ from typing import Any
 
 import regex  # type: ignore[import-untyped]
 
+from rabbitmq_ec2.cluster.policy_choice import (
+    CLASSIC,
+    EXCHANGE,
+    KINDS,
+    POISON,
+    QUORUM,
+    QUORUM_TUNING,
+    REMOVAL,
+    STREAM,
+    STREAM_ONLY,
+    Series,
+    applies_to,
+    choose,
+)
 from rabbitmq_ec2.cluster.rabbitmq_versions import NEWEST_POLICY_SERIES
 from rabbitmq_ec2.migration.clusters.delivery_limits import POLICY as LIFTED_LIMIT
 
@@ -16,12 +30,6 @@ Definitions = Mapping[str, Any]
 Policy = Mapping[str, Any]
 """An entry of an export's `policies`."""
 
-Series = tuple[int, int]
-
-CLASSIC, QUORUM, STREAM, EXCHANGE = "classic_queues", "quorum_queues", "streams", "exchanges"
-KINDS = (QUORUM, STREAM, EXCHANGE, CLASSIC)
-"""What a policy can apply to, by its `apply-to` value."""
-
 NEWEST: Series = NEWEST_POLICY_SERIES
 
 MATCH_SECONDS = 1.0
@@ -30,13 +38,7 @@ MATCH_SECONDS = 1.0
 OF_MIRRORS = ("ha-", "queue-mode", "queue-master-locator", "queue-version")
 """Prefixes of the policy keys that configure how a classic queue is mirrored, placed and stored."""
 
-_MIRRORING = {"ha-mode", "ha-params", "ha-sync-mode", "ha-promote-on-shutdown", "ha-promote-on-failure"}
-_CLASSIC_ONLY = {*_MIRRORING, "max-priority", "queue-mode", "queue-master-locator"}
-_STREAM_ONLY = {"max-age", "stream-max-segment-size-bytes", "initial-cluster-size"}
-_QUORUM_TUNING = {"max-in-memory-length", "max-in-memory-bytes", "target-group-size"}
-_POISON = {"delivery-limit", "dead-letter-strategy"}
-_REMOVAL = {"expires", "message-ttl", "dead-letter-exchange", "dead-letter-routing-key", "max-length", "overflow"}
-_OF_QUEUES = (*OF_MIRRORS, *_STREAM_ONLY, *_QUORUM_TUNING, *_POISON, *_REMOVAL)
+_OF_QUEUES = (*OF_MIRRORS, *STREAM_ONLY, *QUORUM_TUNING, *POISON, *REMOVAL)
 _OF_QUEUES += ("queue-", "stream-", "consumer-", "delayed-retry-")
 
 
@@ -53,43 +55,15 @@ def kind_of(queue: Mapping[str, Any]) -> str:
     return QUORUM if "quorum" in named else STREAM if "stream" in named else CLASSIC
 
 
-def unsupported(kind: str, series: Series) -> set[str]:
-    """A queue ignores a whole policy that has one of these keys (`unsupported_policies` of its type's module)."""
-    since_until = {
-        CLASSIC: [
-            (_STREAM_ONLY, series >= (3, 9)),
-            (_POISON, series >= (3, 10)),
-            (_QUORUM_TUNING, series >= (3, 12)),
-            ({"queue-leader-locator"}, (3, 9) <= series < (4, 0)),
-        ],
-        QUORUM: [(_CLASSIC_ONLY | _STREAM_ONLY, True), ({"message-ttl", "queue-leader-locator"}, series < (3, 10))],
-        STREAM: [(_CLASSIC_ONLY | _QUORUM_TUNING | _POISON | _REMOVAL, True)],
-        EXCHANGE: [],
-    }
-    return {key for keys, holds in since_until[kind] if holds for key in keys}
-
-
 def reach(policy: Policy, series: Series) -> set[str]:
     """The kinds that a policy applies to where its pattern matches."""
-    named = {"all": KINDS, "queues": (CLASSIC, QUORUM, STREAM)}.get(policy["apply-to"], (policy["apply-to"],))
-    return {kind for kind in KINDS if kind in named and unsupported(kind, series).isdisjoint(policy["definition"])}
+    return {kind for kind in KINDS if applies_to(policy, kind, series)}
 
 
 def relevant(definition: Mapping[str, Any], kind: str) -> dict[str, Any]:
     """Without the mirroring keys, and the keys that only the other of queues and exchanges reads."""
     ignored = _OF_QUEUES if kind == EXCHANGE else (*OF_MIRRORS, "alternate-exchange")
     return {key: value for key, value in definition.items() if not key.startswith(ignored)}
-
-
-def merged(regular: Mapping[str, Any], operator: Mapping[str, Any]) -> dict[str, Any]:
-    """The effective definition (`merge_policy_value` in `rabbit_policies.erl` and `rabbit_quorum_queue.erl`)."""
-    result = {**regular, **operator}
-    for key in regular.keys() & operator.keys():
-        both = regular[key], operator[key]
-        if all(isinstance(value, int) for value in both):
-            is_unlimited = key == "delivery-limit" and min(both) < 0
-            result[key] = max(both) if is_unlimited or key in ("target-group-size", "delayed-retry-min") else min(both)
-    return result
 
 
 def operator_policies_of(definitions: Definitions) -> list[Policy]:
@@ -110,27 +84,27 @@ class Matcher:
 
     def __init__(self, policies: Iterable[Policy], series: Series) -> None:
         self.unevaluated: set[tuple[str, str]] = set()
-        self._ranked: dict[tuple[str, str], list[tuple[Policy, Any]]] = defaultdict(list)
-        for policy in sorted(policies, key=lambda policy: (-policy["priority"], policy["name"])):
+        self._series = series
+        self._policies: dict[str, list[Policy]] = defaultdict(list)
+        self._patterns: dict[str, Any] = {}
+        for policy in sorted(policies, key=lambda policy: policy["name"]):
+            self._policies[policy["vhost"]].append(policy)
             try:
-                pattern = regex.compile(policy["pattern"].encode())  # RabbitMQ matches bytes, too
+                self._patterns[policy["pattern"]] = regex.compile(policy["pattern"].encode())  # RabbitMQ matches bytes
             except regex.error, ValueError, OverflowError, RecursionError:
                 self.unevaluated.add((policy["vhost"], policy["name"]))
-                continue
-            for kind in reach(policy, series):
-                self._ranked[policy["vhost"], kind].append((policy, pattern))
 
     def winners(self, vhost: str, kind: str, name: str) -> list[Policy]:
         """The matching policies with the highest priority. Which of several RabbitMQ applies is undefined."""
-        found: list[Policy] = []
-        for policy, pattern in self._ranked[vhost, kind]:
-            if found and policy["priority"] < found[0]["priority"]:
-                break
-            if (vhost, policy["name"]) in self.unevaluated:
-                continue
-            try:
-                if pattern.search(name.encode(), timeout=MATCH_SECONDS):
-                    found.append(policy)
-            except TimeoutError:
-                self.unevaluated.add((vhost, policy["name"]))
-        return found
+        return choose(self._policies[vhost], kind, name, self._matches, self._series).winners
+
+    def _matches(self, policy: Policy, name: str) -> bool | None:
+        key = policy["vhost"], policy["name"]
+        if key in self.unevaluated:
+            return None
+
+        try:
+            return bool(self._patterns[policy["pattern"]].search(name.encode(), timeout=MATCH_SECONDS))
+        except TimeoutError:
+            self.unevaluated.add(key)
+            return None

@@ -5,20 +5,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from rabbitmq_ec2.cluster import limits
+from rabbitmq_ec2.cluster.policy_choice import CLASSIC, KINDS, QUORUM, unsupported
 from rabbitmq_ec2.migration.clusters.delivery_limits import POLICY as LIFTED_LIMIT
 from rabbitmq_ec2.migration.clusters.sides import PREFIX
 from rabbitmq_ec2.migration.definitions.policy_matching import (
-    CLASSIC,
-    KINDS,
     NEWEST,
     OF_MIRRORS,
-    QUORUM,
     Definitions,
     Policy,
     reach,
     relevant,
     series_of,
-    unsupported,
 )
 from rabbitmq_ec2.settings.rules.teams import RESERVED_POLICIES
 

@@ -16,6 +16,7 @@ from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.cluster.errors import Rejected, ServerError
 from rabbitmq_ec2.cluster.inheritance import is_inherited
+from rabbitmq_ec2.cluster.policy_choice import QUORUM, STREAM
 from rabbitmq_ec2.migration.clusters.delivery_limits import POLICY as LIFTED_LIMIT
 from rabbitmq_ec2.migration.clusters.sides import PREFIX, Sides
 from rabbitmq_ec2.migration.definitions import granted
@@ -30,8 +31,6 @@ from rabbitmq_ec2.migration.definitions.policy_changes import (
 )
 from rabbitmq_ec2.migration.definitions.policy_matching import (
     NEWEST,
-    QUORUM,
-    STREAM,
     Definitions,
     Matcher,
     Policy,

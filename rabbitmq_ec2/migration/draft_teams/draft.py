@@ -7,6 +7,7 @@ from typing import Any
 
 from rabbitmq_ec2.cluster import limits
 from rabbitmq_ec2.cluster.declarations import MANAGED, read_only_tag
+from rabbitmq_ec2.cluster.policy_choice import CLASSIC, QUORUM, STREAM
 from rabbitmq_ec2.migration.clusters.delivery_limits import POLICY as LIFTED_LIMIT
 from rabbitmq_ec2.migration.clusters.sides import PREFIX
 from rabbitmq_ec2.migration.definitions.exact_copies import obstacle
@@ -16,7 +17,7 @@ from rabbitmq_ec2.migration.definitions.policy_changes import (
     cluster_policies,
     policy_changes,
 )
-from rabbitmq_ec2.migration.definitions.policy_matching import CLASSIC, QUORUM, STREAM, Policy, kind_of
+from rabbitmq_ec2.migration.definitions.policy_matching import Policy, kind_of
 from rabbitmq_ec2.migration.definitions.policy_translation import TO_QUORUM, Translation, is_ours
 from rabbitmq_ec2.migration.definitions.topology import is_copied, quorum_arguments
 from rabbitmq_ec2.migration.definitions.users import unprivileged

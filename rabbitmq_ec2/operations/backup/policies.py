@@ -5,16 +5,11 @@ from collections import defaultdict
 import regex  # type: ignore[import-untyped]
 
 from rabbitmq_ec2.cluster.backup.definitions import Definitions, Item
-from rabbitmq_ec2.cluster.limits import NOT_OF_CLASSIC_QUEUES, NOT_OF_QUORUM_QUEUES, NOT_OF_STREAMS
+from rabbitmq_ec2.cluster.limits import Policy
+from rabbitmq_ec2.cluster.policy_choice import KIND_OF_TYPE, OTHER_QUEUE, choose
 
 MATCH_SECONDS = 1.0
 """The time limit for matching one name. A pattern that needs more is backtracking exponentially."""
-
-_TYPES = {
-    "quorum": ("quorum_queues", NOT_OF_QUORUM_QUEUES),
-    "classic": ("classic_queues", NOT_OF_CLASSIC_QUEUES),
-    "stream": ("streams", NOT_OF_STREAMS),
-}
 
 
 def policy_in(section: str, item: Item) -> Item | None:
@@ -27,10 +22,15 @@ def policy_in(section: str, item: Item) -> Item | None:
 
 def may_match(pattern: str, name: str) -> bool:
     """True also if Python cannot tell."""
+    return matches({"pattern": pattern}, name) is not False
+
+
+def matches(policy: Policy, name: str) -> bool | None:
+    """None if Python cannot tell."""
     try:
-        return bool(regex.search(pattern, name, timeout=MATCH_SECONDS))
+        return bool(regex.search(policy["pattern"].encode(), name.encode(), timeout=MATCH_SECONDS))  # as RabbitMQ does
     except regex.error, ValueError, OverflowError, RecursionError, TimeoutError:  # PCRE has more syntax
-        return True
+        return None
 
 
 class Policies:
@@ -44,16 +44,9 @@ class Policies:
 
     def settings(self, queue: Item) -> list[Item]:
         """The queue's arguments without their `x-`, and the definitions that apply. Policies that tie all count."""
-        kind, unsupported = _TYPES.get(queue.get("type", ""), ("queues", frozenset()))
+        kind = KIND_OF_TYPE.get(queue.get("type", ""), OTHER_QUEUE)
         found = [{key[2:]: value for key, value in dict(queue.get("arguments", ())).items() if key.startswith("x-")}]
         for section in ("policies", "parameters"):
-            matching = [
-                policy
-                for policy in self._found[section, queue["vhost"]]
-                if policy["apply-to"] in ("all", "queues", kind)
-                and unsupported.isdisjoint(policy["definition"])
-                and may_match(policy["pattern"], queue["name"])
-            ]
-            highest = max((policy["priority"] for policy in matching), default=0)
-            found += [policy["definition"] for policy in matching if policy["priority"] == highest]
+            choice = choose(self._found[section, queue["vhost"]], kind, queue["name"], matches)
+            found += [policy["definition"] for policy in choice.candidates]
         return found

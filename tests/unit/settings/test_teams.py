@@ -7,7 +7,8 @@ import pytest
 import yaml
 
 from rabbitmq_ec2.cluster.declarations import Declarations
-from rabbitmq_ec2.migration.definitions.policy_matching import KINDS, NEWEST, QUORUM, reach
+from rabbitmq_ec2.cluster.policy_choice import KINDS, QUORUM
+from rabbitmq_ec2.migration.definitions.policy_matching import NEWEST, reach
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
 from rabbitmq_ec2.settings.instance_types import TESTED_QUEUES
 from rabbitmq_ec2.settings.live_settings import declarations
