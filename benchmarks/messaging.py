@@ -147,7 +147,7 @@ class Resources:
 
     def outbox(self, client: Any) -> Outbox:
         """The outbox over a client."""
-        return Outbox(Database(client), self._tables[2].name)
+        return Outbox(Database(client), self._tables[2].name, virtual_host=pika.URLParameters(self.url).virtual_host)
 
     def bare(self, client: Any) -> Process:
         """What a consumer without the patterns does: its business write."""

@@ -126,6 +126,7 @@ def messages() -> Report:
     ):
         client = Metered(ACCOUNTS, inbox_table("inbox"), outbox_table("outbox"))
         outbox, broker = Outbox(Database(client), "outbox"), FakeBroker(elsewhere="events")  # type: ignore[arg-type]
+        outbox.open("benchmark")  # without a virtual host, each commit would look for an owner
         relay = Relay(outbox, broker, Leases(outbox), policy=RelayPolicy(poll_seconds=10))
         inbox = Inbox(outbox.database, "inbox", consumer="benchmark", outbox=outbox)
         handler = partial(_deposit, events=events, key=key)

@@ -73,7 +73,7 @@ class _Mortal:
 
 def with_inbox(client: Any) -> Consume:
     """This library."""
-    outbox = Outbox(Database(client), "outbox")
+    outbox = Outbox(Database(client), "outbox", virtual_host="benchmark")
     inbox = Inbox(outbox.database, "inbox", consumer="benchmark", outbox=outbox)
 
     def handler(message: Message, transaction: Transaction) -> None:

@@ -1,6 +1,6 @@
 """The tables of this library, for an application's own CDK stack: with permissions for each purpose, and alarms.
 
-    tables = MessagingTables(self, "Messaging", name="orders", topic=on_call)
+    tables = MessagingTables(self, "Messaging", name="orders", virtual_host="orders", topic=on_call)
     tables.grant_consume(task_role)
     tables.grant_relay(task_role)
 
@@ -17,6 +17,7 @@ from aws_cdk import aws_sns as sns
 from constructs import Construct
 
 from messaging import metrics
+from messaging.ownership import VIRTUAL_HOST_VARIABLE
 from messaging.schema import EXPIRES_AT, INBOX_KEY, OUTBOX_PARTITION_KEY, OUTBOX_SORT_KEY
 from messaging.settings import PREFIX
 
@@ -35,6 +36,7 @@ class MessagingTables(Construct):
     """Tables for inbox, outbox and versioned records, and four alarms.
 
     `name`: the application's name. The names of the alarms begin with it.
+    `virtual_host`: the one that the events are for. A producer without a broker login needs it in `environment`.
     `keep`: only stored as `.keep`, for you to pass to the inbox. It does not change the tables.
     `topic`: gets the alarms.
     `key`: encrypts the tables. Default: the key that AWS manages.
@@ -47,6 +49,7 @@ class MessagingTables(Construct):
         id: str,
         *,
         name: str,
+        virtual_host: str | None = None,
         keep: cdk.Duration | None = None,
         topic: sns.ITopic | None = None,
         key: kms.IKey | None = None,
@@ -55,6 +58,7 @@ class MessagingTables(Construct):
     ) -> None:
         super().__init__(scope, id)
         self.keep = keep or cdk.Duration.days(14)
+        self._virtual_host = virtual_host
         self._key = key
         self._removal_policy = removal_policy
         self.inbox = self._table("Inbox", INBOX_KEY, expires=True)
@@ -65,18 +69,27 @@ class MessagingTables(Construct):
 
     @property
     def environment(self) -> dict[str, str]:
-        """Environment variables that tell a `messaging.Service` the names of its tables."""
+        """Environment variables that tell a `messaging.Service` the names of its tables, and a producer whose it is."""
         tables = {"INBOX": self.inbox, "OUTBOX": self.outbox}
-        return {f"{PREFIX}{name}_TABLE": table.table_name for name, table in tables.items()}
+        variables = {f"{PREFIX}{name}_TABLE": table.table_name for name, table in tables.items()}
+        if self._virtual_host:
+            variables[VIRTUAL_HOST_VARIABLE] = self._virtual_host
+        return variables
 
     def grant_produce(self, grantee: iam.IGrantable) -> None:
         """Commit events together with business data, outside of a consumer."""
         self._grant(grantee, self.outbox, "GetItem", "PutItem")
+        if not self._virtual_host:
+            cdk.Annotations.of(self).add_warning_v2(
+                "messaging:producerWithoutVirtualHost",
+                "The outbox refuses a producer that knows no virtual host. Pass `virtual_host=` to MessagingTables, "
+                "and give the producer its `environment` (messaging/README.md#table-ownership).",
+            )
 
     def grant_consume(self, grantee: iam.IGrantable) -> None:
         """Process messages with the inbox, and write the events that follow from them."""
         self._grant(grantee, self.inbox, "GetItem", "PutItem")
-        self.grant_produce(grantee)
+        self._grant(grantee, self.outbox, "GetItem", "PutItem")
         grant_metrics(grantee)
 
     def grant_relay(self, grantee: iam.IGrantable) -> None:

@@ -21,7 +21,7 @@ from messaging.errors import (
     UnavailableError,
 )
 from messaging.message import Event
-from messaging.ownership import DynamoDBOwner, OwnerRecord, Trait, configured_virtual_hosts
+from messaging.ownership import DynamoDBOwner, OwnerRecord, Trait, configured_virtual_hosts, unidentified_producer
 from messaging.retries import CANCELLED_FOR_NOW
 from messaging.store import FIRST, LAST, Stored
 from messaging.transaction import Transaction
@@ -44,7 +44,8 @@ class Outbox:
     `idle_seconds`: when there have been no events for minutes, a relay looks this often, because each look costs money.
     An event of another process can wait for so long. Above 10 it changes nothing, unless the leases are longer.
     `virtual_host`: the service's, which must own the table. By default that of a `Relay` or `Consumer` that uses this
-    object, or else of MESSAGING_AMQP_SECRET or MESSAGING_AMQP_URL. Without any, or if it is empty, nothing is checked.
+    object, or else of MESSAGING_AMQP_SECRET, MESSAGING_AMQP_URL or MESSAGING_VIRTUAL_HOST. If it is empty, those
+    variables are ignored. Without a virtual host, events are refused once the table has an owner.
     """
 
     def __init__(
@@ -65,7 +66,8 @@ class Outbox:
         self.database = database
         self.relays: list[Callable[..., None]] = []
         self.virtual_hosts = {virtual_host} if virtual_host else set()
-        self._asks_environment = virtual_host is None
+        self._uses_environment = virtual_host is None
+        self._is_first_opening = True
         self._owner = DynamoDBOwner(database, self.table, {"pk": schema.CONTROL, "sk": Trait.VIRTUAL_HOST.record})
         self._now = now
         self._opened = False
@@ -77,13 +79,28 @@ class Outbox:
     def open(self, *virtual_hosts: str) -> None:
         """See `Store`."""
         is_unknown = not (virtual_hosts or self.virtual_hosts)
-        if is_unknown and self._asks_environment:
-            self.virtual_hosts.update(configured_virtual_hosts())
-        self._asks_environment = False
+        if is_unknown and self._is_first_opening:
+            self._ask_environment()
+        self._is_first_opening = False
 
         self._owner.claim(self.virtual_hosts.union(virtual_hosts))
         if not self._opened:
             self._register_shards()
+
+    def _ask_environment(self) -> None:
+        if self._uses_environment:
+            self.virtual_hosts.update(configured_virtual_hosts())
+
+    def _open_for_events(self) -> None:
+        """A process without a virtual host looks for an owner each time, because one can register at any moment."""
+        self.open()
+        if self._owner.has_admitted or not (owners := self._owner.read()):
+            return
+
+        self._ask_environment()  # its secret may be readable by now
+        self.open()
+        if not self._owner.has_admitted:
+            raise unidentified_producer(owners, tables=self._owner.tables)
 
     def _register_shards(self) -> None:
         key = {"pk": schema.CONTROL, "sk": "outbox"}
@@ -126,7 +143,7 @@ class Outbox:
         """The writes that put events into the outbox. The sequence numbers are as of now."""
         if not events:
             return []
-        self.open()
+        self._open_for_events()
         last: dict[str, int | None] = {}
         seen: dict[str, int | None] = {}
         writes = []

@@ -23,6 +23,8 @@ from messaging.writes import Item, Table, put
 
 log = logging.getLogger("messaging")
 
+VIRTUAL_HOST_VARIABLE = "MESSAGING_VIRTUAL_HOST"
+
 
 class Trait(StrEnum):
     """What identifies a service. Each value is also an option of `hand-over`."""
@@ -79,6 +81,11 @@ class DynamoDBOwner:
         """See `OwnerRecord`."""
         self._write(values, condition=None)
 
+    @property
+    def has_admitted(self) -> bool:
+        """Whether this process has shown that it is the owner's."""
+        return bool(self._admitted)
+
     def claim(self, virtual_hosts: Collection[str]) -> None:
         """Register them if the table has no owner. Raises OwnershipError if it has another."""
         if self._admitted.issuperset(virtual_hosts):
@@ -120,6 +127,15 @@ def require_owner(trait: Trait, own: Collection[str], owners: Collection[str], *
     )
 
 
+def unidentified_producer(owners: Collection[str], *, tables: str) -> OwnershipError:
+    """The refusal of a process that does not know for which virtual host its events are."""
+    return OwnershipError(
+        f"the owner of {tables} is {described(Trait.VIRTUAL_HOST, owners)}, but this process knows no virtual host, so "
+        f"its events might reach another service. Set {VIRTUAL_HOST_VARIABLE} to that of its own service, or pass "
+        "`virtual_host=` to `MessagingTables` or `Outbox` (messaging/README.md#table-ownership)"
+    )
+
+
 def described(trait: Trait, values: Collection[str]) -> str:
     """Such as `virtual host 'billing'`."""
     return f"{trait.replace('-', ' ')} {' and '.join(map(repr, sorted(values)))}"
@@ -137,13 +153,21 @@ class _ProducersSecret(BrokerSecret):
 
 
 def _give_up_without_route(caught_exception: Exception | None, **_: object) -> None:
-    """Other failures, such as throttling, are retried, because the process stays unchecked without the secret."""
+    """Other failures, such as throttling, are retried, because the commit may be refused without the secret."""
     if isinstance(caught_exception, ConnectTimeoutError | EndpointConnectionError):
         raise caught_exception
 
 
 def configured_virtual_hosts() -> frozenset[str]:
-    """Those of the broker that the environment variables name, for a process that does not connect to it."""
+    """Those that the environment variables name, for a process that does not connect to the broker.
+
+    The broker's login counts first: the variable comes with the tables, so a service that shares them has it too.
+    """
+    named = os.environ.get(VIRTUAL_HOST_VARIABLE, "").strip()
+    return _virtual_hosts_of_login() or frozenset([named] if named else [])
+
+
+def _virtual_hosts_of_login() -> frozenset[str]:
     secret = os.environ.get("MESSAGING_AMQP_SECRET", "").strip()
     urls = os.environ.get("MESSAGING_AMQP_URL", "").strip()
     if not (secret or urls):
@@ -153,5 +177,5 @@ def configured_virtual_hosts() -> frozenset[str]:
         return virtual_hosts_of(_ProducersSecret(secret) if secret else Urls(split_urls(urls)))
     except ConfigurationError, ValueError:
         # A producer needs no access to the secret. The error is not logged, because the variable may hold a password.
-        log.warning("the outbox's owner is not checked: the broker's URL or secret is unusable; pass virtual_host=")
+        log.warning("the broker's URL or secret is unusable, so only %s names the virtual host", VIRTUAL_HOST_VARIABLE)
         return frozenset()

@@ -4,14 +4,16 @@ from collections.abc import Callable
 from typing import Any
 
 import aws_cdk as cdk
+import pytest
 from aws_cdk import assertions
 from aws_cdk import aws_dynamodb as dynamodb
 from aws_cdk import aws_iam as iam
 from aws_cdk import aws_kms as kms
 
+from messaging import Outbox, Transaction
 from messaging.cdk import MessagingTables, add_alarms
 from messaging.settings import Settings
-from messaging.tests.bench import Bench, a_message, deposit
+from messaging.tests.bench import Bench, a_message, deposit, paid
 
 TABLE, ALARM = "AWS::DynamoDB::Table", "AWS::CloudWatch::Alarm"
 
@@ -69,6 +71,32 @@ def test_a_service_finds_its_tables_by_the_constructs_environment() -> None:
         assert (settings.inbox_table, settings.outbox_table) == (tables.inbox.table_name, tables.outbox.table_name)
 
     alone(use)
+
+
+def test_the_constructs_environment_admits_its_producers(monkeypatch) -> None:
+    tables = MessagingTables(cdk.Stack(cdk.App(), "Orders"), "Messaging", name="orders", virtual_host="shop")
+    for name, value in tables.environment.items():
+        monkeypatch.setenv(name, value)
+    bench = Bench()
+    bench.outbox.open("shop")
+
+    transaction = Transaction()
+    transaction.emit(paid("first"))
+    Outbox(bench.database, "outbox", shards=bench.outbox.shards).commit(transaction)
+
+    assert bench.waiting() == 1
+
+
+@pytest.mark.parametrize(
+    ("grant", "virtual_host", "warnings"),
+    [("grant_produce", None, 1), ("grant_produce", "shop", 0), ("grant_consume", None, 0)],
+)
+def test_synthesis_warns_of_a_producer_that_gets_no_virtual_host(grant, virtual_host, warnings) -> None:
+    def use(tables: MessagingTables, role: iam.Role) -> None:
+        getattr(tables, grant)(role)
+        assert sum(entry.type == "aws:cdk:warning" for entry in tables.node.metadata) == warnings
+
+    alone(use, virtual_host=virtual_host)
 
 
 def test_only_the_outbox_has_a_stream_and_only_if_asked_for() -> None:

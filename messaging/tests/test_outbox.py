@@ -177,7 +177,7 @@ def test_a_transaction_without_events_does_not_touch_the_outbox(bench: Bench) ->
 
 def test_a_message_with_one_event_costs_two_reads_and_one_transaction(bench: Bench) -> None:
     inbox = bench.inbox()
-    bench.outbox.open()
+    bench.outbox.open("shop")
     bench.client.calls.clear()
     inbox.process(a_message(), deposit)
     assert bench.client.names() == ["get_item", "get_item", WRITE]

@@ -11,6 +11,7 @@ from functools import partial
 from unittest.mock import Mock
 
 import pytest
+from botocore.exceptions import EndpointConnectionError
 from sqlalchemy import text
 
 import messaging
@@ -149,7 +150,8 @@ def test_an_assembled_relay_and_a_consumer_without_one_are_refused(tables, caplo
     assert (shipping.broker.published, waiting(tables)) == ([], 1)
 
 
-def test_replicas_and_separate_processes_work_on_any_cluster(tables):
+def test_replicas_and_separate_processes_work_on_any_cluster(tables, monkeypatch):
+    monkeypatch.setenv("MESSAGING_VIRTUAL_HOST", "billing")
     tables.write(tables.outbox())
 
     for name in ("source", "target"):
@@ -217,7 +219,7 @@ def test_an_inbox_is_not_shared_beside_separate_outboxes(tables):
 
 
 @only_dynamodb
-@pytest.mark.parametrize("source", ["argument", "URL", "secret"])
+@pytest.mark.parametrize("source", ["argument", "variable", "URL", "secret"])
 def test_a_producer_is_known_by_the_broker_of_its_environment(tables, source, monkeypatch):
     def producer(virtual_host):
         url = f"amqp://user:password@127.0.0.1:1/{virtual_host}"
@@ -225,6 +227,8 @@ def test_a_producer_is_known_by_the_broker_of_its_environment(tables, source, mo
             secrets = Mock(get_secret_value=lambda **_: {"SecretString": json.dumps({"uri": url})})
             monkeypatch.setattr("messaging.secret.BrokerSecret._new_client", lambda _: secrets)
             monkeypatch.setenv("MESSAGING_AMQP_SECRET", "cluster/users/name/credentials")
+        elif source == "variable":
+            monkeypatch.setenv("MESSAGING_VIRTUAL_HOST", virtual_host)
         elif source == "URL":
             monkeypatch.setenv("MESSAGING_AMQP_URL", url)
         return tables.outbox(virtual_host=virtual_host if source == "argument" else None)
@@ -238,11 +242,54 @@ def test_a_producer_is_known_by_the_broker_of_its_environment(tables, source, mo
 
 
 @only_dynamodb
+@pytest.mark.parametrize("virtual_host", [None, ""])
+def test_a_producer_without_a_virtual_host_is_refused_as_soon_as_the_table_has_an_owner(tables, virtual_host):
+    early = tables.outbox(virtual_host=virtual_host)
+    tables.write(early)
+    tables.outbox().open("billing")
+
+    for producer in (early, tables.outbox(virtual_host=virtual_host)):
+        with pytest.raises(OwnershipError, match=r"is virtual host 'billing', but .* MESSAGING_VIRTUAL_HOST"):
+            tables.write(producer)
+    with pytest.raises(OwnershipError):
+        tables.inbox().process(a_message("a request"), handle)
+    assert waiting(tables) == 1
+
+
+@only_dynamodb
+def test_the_owners_variable_does_not_admit_a_producer_with_another_broker_login(tables, monkeypatch):
+    tables.outbox().open("billing")
+    monkeypatch.setenv("MESSAGING_VIRTUAL_HOST", "billing")
+    monkeypatch.setenv("MESSAGING_AMQP_URL", "amqp://user:password@127.0.0.1:1/shipping")
+
+    with pytest.raises(OwnershipError, match="this process has virtual host 'shipping'"):
+        tables.write(tables.outbox())
+
+
+@only_dynamodb
+def test_a_producer_reads_its_secret_again_until_it_knows_its_virtual_host(tables, monkeypatch):
+    secrets = Mock(**{"get_secret_value.side_effect": EndpointConnectionError(endpoint_url="secretsmanager")})
+    monkeypatch.setattr("messaging.secret.BrokerSecret._new_client", lambda _: secrets)
+    monkeypatch.setenv("MESSAGING_AMQP_SECRET", "cluster/users/name/credentials")
+    tables.outbox().open("billing")
+    producer = tables.outbox()
+    with pytest.raises(OwnershipError):
+        tables.write(producer)
+
+    secrets.get_secret_value = Mock(return_value={"SecretString": json.dumps({"uri": "amqp://u:p@host/billing"})})
+    tables.write(producer)
+    tables.write(producer)
+
+    assert (waiting(tables), secrets.get_secret_value.call_count) == (2, 1)
+
+
+@only_dynamodb
 def test_a_producer_without_a_route_to_its_secret_commits_within_lambdas_default_timeout(tables, monkeypatch):
     # With its backlog full, a listener ignores connection attempts.
     with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
         monkeypatch.setenv("AWS_ENDPOINT_URL_SECRETS_MANAGER", "http://{}:{}".format(*full.getsockname()))
         monkeypatch.setenv("MESSAGING_AMQP_SECRET", "cluster/users/name/credentials")
+        monkeypatch.setenv("MESSAGING_VIRTUAL_HOST", "billing")
 
         began, computed = time.monotonic(), time.process_time()
         tables.write(tables.outbox())
