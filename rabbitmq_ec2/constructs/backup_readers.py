@@ -64,6 +64,15 @@ def _reader_role(part: ClusterPart) -> iam.Role:
         description=f"Reads the backups of {environment.cluster_name}. Keep it as long as their bucket.",
         inline_policies={"Decrypt": iam.PolicyDocument(statements=decrypt)} if decrypt else None,
     )
+
+    # A session with a source identity or transitive tags, as from EKS Pod Identity, must be allowed to pass them on.
+    # Tags gain it nothing, because the role has no permissions of its own in S3.
+    chaining = iam.PolicyStatement(
+        principals=[iam.AccountRootPrincipal()], actions=["sts:SetSourceIdentity", "sts:TagSession"]
+    )
+    assert role.assume_role_policy
+    role.assume_role_policy.add_statements(chaining)
+
     part.pin(role, "BackupReader")
     role.apply_removal_policy(part.retention)
 

@@ -30,6 +30,7 @@ from tests.unit.lab.vaults import STRANGER, take_name
 
 ARCHIVE = Path(PROJECT, "tests/unit/operations/backup/4caf491.zip").read_bytes()
 UNRESTRICTED_RELEASE = "528d66da"
+UNCHAINED_RELEASE = "6e23a86b"
 
 
 @pytest.fixture(scope="module")
@@ -44,8 +45,8 @@ def cluster(aws, retaining):
     return Cluster(aws, retaining)
 
 
-def session(aws, name, statements, **options):
-    arn = aws.iam.create_role(RoleName=name, AssumeRolePolicyDocument="{}", **options)["Role"]["Arn"]
+def session(aws, name, statements, trust="{}", **options):
+    arn = aws.iam.create_role(RoleName=name, AssumeRolePolicyDocument=trust, **options)["Role"]["Arn"]
     document = json.dumps({"Version": "2012-10-17", "Statement": statements})
     aws.iam.put_role_policy(RoleName=name, PolicyName="all", PolicyDocument=document)
     keys = instance_credentials(HOME, arn, name)
@@ -79,11 +80,15 @@ def days_for(cluster, who, bucket):
     return [one.time.day for one in open_catalog(deployment, [bucket]).newest_first()]
 
 
+def released_storage(release):
+    path = "tests/synth/snapshots/local/rabbitmq-local-storage.json"
+    return json.loads(subprocess.check_output(["git", "show", f"{release}:{path}"], cwd=PROJECT))["Resources"]
+
+
 def with_released_policies(synthesis):
     """The storage stack with the bucket policies of 0.12, which restrict no reader."""
-    path = "tests/synth/snapshots/local/rabbitmq-local-storage.json"
-    text = subprocess.check_output(["git", "show", f"{UNRESTRICTED_RELEASE}:{path}"], cwd=PROJECT)
-    released = {name: one for name, one in json.loads(text)["Resources"].items() if "BucketPolicy" in one["Type"]}
+    earlier = released_storage(UNRESTRICTED_RELEASE)
+    released = {name: one for name, one in earlier.items() if "BucketPolicy" in one["Type"]}
     resources = synthesis.templates["storage"]["Resources"]
     assert released.keys() <= resources.keys()
     return resources | released
@@ -132,6 +137,44 @@ def test_an_operator_with_the_earlier_permissions_is_told_each_step(aws, cluster
         statements.append({"Effect": "Allow", "Action": action, "Resource": resource})
 
     assert days_for(cluster, session(aws, "complete", statements), cluster.bucket) == [1]
+
+
+CHAINED = {
+    "sts:SetSourceIdentity": {"SourceIdentity": "alice"},
+    "sts:TagSession": {"Tags": [{"Key": "pod", "Value": "restore"}], "TransitiveTagKeys": ["pod"]},
+}
+
+
+def federated(aws, name, actions, **attributes):
+    """A session as an identity provider or EKS Pod Identity opens it."""
+    trust = {"Statement": [{"Effect": "Allow", "Principal": {"AWS": ACCOUNT}, "Action": ["sts:AssumeRole", *CHAINED]}]}
+    session(aws, name, [{"Effect": "Allow", "Action": actions, "Resource": "*"}], trust=json.dumps(trust))
+
+    role = aws.iam.get_role(RoleName=name)["Role"]["Arn"]
+    keys = aws.sts.assume_role(RoleArn=role, RoleSessionName=name, **attributes)["Credentials"]
+    return Session(keys["AccessKeyId"], keys["SecretAccessKey"], keys["SessionToken"], region_name=HOME)
+
+
+@pytest.mark.parametrize("action", CHAINED)
+def test_an_upgrade_lets_an_administrator_with_a_source_identity_or_transitive_tags_read(aws, retaining, action):
+    released = released_storage(UNCHAINED_RELEASE)["BackupReader"]
+    cluster = Cluster(aws, retaining, retaining.templates["storage"]["Resources"] | {"BackupReader": released})
+    cluster.save("messages/a", 1)
+    administrator = federated(aws, "administrator", "*", **CHAINED[action])
+    with pytest.raises(OperationError, match=f"no resource-based policy allows the {action} action"):
+        days_for(cluster, administrator, cluster.bucket)
+
+    cluster.deploy()
+    assert days_for(cluster, administrator, cluster.bucket) == [1]
+
+
+@pytest.mark.parametrize("action", CHAINED)
+def test_the_command_shows_why_sts_refused_the_reader_role(aws, cluster, action):
+    cluster.save("messages/a", 1)
+    who = federated(aws, "operator", ["s3:*", "sts:AssumeRole"], **CHAINED[action])
+
+    with pytest.raises(OperationError, match=f"is not authorized to perform: {action} on resource"):
+        days_for(cluster, who, cluster.bucket)
 
 
 @pytest.mark.parametrize(("value", "is_reader"), [("rabbitmq-local", True), ("rabbitmq-other", False)])

@@ -33,13 +33,18 @@ def open_catalog(deployment: Deployment, buckets: Sequence[str], owner: str | No
 
     roles = {bucket: role for bucket in buckets if is_own and (role := _reader_role(deployment, bucket))}
     readers: dict[str, S3Client] = {}
+    refusals: dict[str, ClientError] = {}
     reaches_sts = True
-    try:
-        for bucket, role in roles.items():
-            if reader := none_if("AccessDenied", _s3_as, deployment, role):
-                readers[bucket] = reader
-    except NoConnectionError:
-        reaches_sts = False
+    for bucket, role in roles.items():
+        try:
+            readers[bucket] = _s3_as(deployment, role)
+        except ClientError as refusal:
+            if error_code(refusal) != "AccessDenied":
+                raise
+            refusals[bucket] = refusal
+        except NoConnectionError:
+            reaches_sts = False
+            break
 
     catalog = Catalog(deployment.aws.s3, buckets, owner=owner, readers=readers)
     for backup in catalog.samples():
@@ -52,6 +57,8 @@ def open_catalog(deployment: Deployment, buckets: Sequence[str], owner: str | No
                 deployment, backup.bucket, roles.get(backup.bucket), is_own=is_own, reaches_sts=reaches_sts
             )
             message = f"these credentials may not read the backups in {backup.bucket}"
+            if backup.bucket in refusals:
+                message += f", and STS refused them its reader role: {refusals[backup.bucket]}"
             raise OperationError(message, remedy, ExitCode.NOT_DEPLOYED) from error
 
     return catalog
@@ -109,7 +116,10 @@ def _remedy(deployment: Deployment, bucket: str, role: str | None, *, is_own: bo
             f"Add an interface endpoint for sts to its VPC, or {without_role}"
         )
 
-    needed = f"sts:AssumeRole on {role}"
+    needed = (
+        f"sts:AssumeRole on {role}, with sts:SetSourceIdentity and sts:TagSession if their session has a source "
+        "identity or transitive tags. The role's trust policy allows those two from release 0.14 on"
+    )
     if not role:
         needed = f"s3:GetBucketPolicy on {bucket}, and sts:AssumeRole on the role in its statement {READER_STATEMENT}"
     return f"Allow them {needed}. If that role is gone, {without_role}"

@@ -65,6 +65,9 @@ def _put_policy_as_text(self: Role, policy_name: str, policy_json: str | dict[st
 @completes(Role, updates=True)
 def _grant(role: Role, properties: dict[str, Any]) -> None:
     """What the template grants, in the role or beside it, and nothing that an earlier one did."""
+    if trust := properties.get("AssumeRolePolicyDocument"):  # moto ignores a change of it
+        role.assume_role_policy_document = trust if isinstance(trust, str) else json.dumps(trust)
+
     beside = iam_backends[role.account_id]["aws"].inline_policies.values()
     role.policies = {p.policy_name: p.policy_document for p in beside if role.name in (p.role_names or [])}
     for policy in properties.get("Policies", []):

@@ -18,6 +18,7 @@ from moto.s3.models import FakeBucket, s3_backends
 from moto.secretsmanager.models import secretsmanager_backends
 from moto.sns.models import sns_backends
 
+from rabbitmq_ec2.lab.emulator.iam import role_chaining
 from rabbitmq_ec2.lab.emulator.iam.api_request import Request
 from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT
 
@@ -42,8 +43,11 @@ class Resource:
     """The account that it belongs to."""
 
 
-def wanted(request: Request) -> Iterable[tuple[str, Resource]]:
-    """The actions that this request needs, each with its resource; all of them must be allowed."""
+def wanted(request: Request, inherited: frozenset[str] = frozenset()) -> Iterable[tuple[str, Resource]]:
+    """The actions that this request needs, each with its resource; all of them must be allowed.
+
+    `inherited`: those that the caller's session needs on any role that it assumes.
+    """
     action = f"{request.service}:{request.operation}"
     if request.service == "s3":
         return _s3_wanted(request)
@@ -65,6 +69,8 @@ def wanted(request: Request) -> Iterable[tuple[str, Resource]]:
             ]
     if action == "acm:ImportCertificate" and request.parameters.get("Tags"):
         needed.append(("acm:AddTagsToCertificate", needed[0][1]))
+    if action == "sts:AssumeRole":
+        needed += [(more, needed[0][1]) for more in sorted(inherited | role_chaining.requested(request.parameters))]
     if action == "ec2:AttachVolume":
         needed += _volume_key(request)
     if action == "cloudformation:DescribeStacks" and "StackName" not in request.parameters:

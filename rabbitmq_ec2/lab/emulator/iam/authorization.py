@@ -65,7 +65,7 @@ def admit(environ: Mapping[str, Any], body: bytes) -> None:
     if expected := environ.get("HTTP_X_AMZ_EXPECTED_BUCKET_OWNER"):
         require_owner(request.parameters["Bucket"], expected)
     try:
-        for action, resource in actions.wanted(request):
+        for action, resource in actions.wanted(request, caller.inherited):
             check(caller, action, resource)
     except actions.UnknownCallError:
         if not caller.is_operator:

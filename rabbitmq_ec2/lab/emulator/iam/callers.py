@@ -9,6 +9,7 @@ from moto.core.utils import utcnow
 from moto.iam.models import Role, iam_backends
 from moto.sts.models import sts_backends
 
+from rabbitmq_ec2.lab.emulator.iam import role_chaining
 from rabbitmq_ec2.lab.emulator.iam.policies import Principal
 from rabbitmq_ec2.lab.emulator.refusals import Refused
 from rabbitmq_ec2.lab.hosts.imds import Credentials
@@ -36,6 +37,8 @@ class Caller:
     boundary: str | None = None
     context: Mapping[str, str] = field(default_factory=dict)
     """The condition keys that describe its role, in lower case."""
+    inherited: frozenset[str] = frozenset()
+    """What it needs on a role that it assumes: see `role_chaining.py`."""
 
     @property
     def is_operator(self) -> bool:
@@ -66,7 +69,9 @@ def identify(access_key: str, token: str | None) -> Caller:
     tags = {f"aws:principaltag/{tag['Key'].lower()}": tag["Value"] for tag in (role.tags if role else ())}
     # https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_condition-keys.html#condition-keys-principalarn
     context = {"aws:principalarn": session.role_arn, **tags}
-    return Caller(Principal(session.arn, names, ACCOUNT), *_policies_of(role), context)
+    return Caller(
+        Principal(session.arn, names, ACCOUNT), *_policies_of(role), context, role_chaining.inherited(session)
+    )
 
 
 def instance_credentials(region: str, role_arn: str, instance_id: str) -> Credentials:
