@@ -14,6 +14,7 @@ from typing import Any
 
 from rabbitmq_ec2.migration.clusters import source_token
 from rabbitmq_ec2.migration.clusters.global_parameters import load, now, store
+from rabbitmq_ec2.migration.clusters.ledger_parts import Part, load_parts, store_parts
 from rabbitmq_ec2.migration.clusters.sides import Sides
 from rabbitmq_ec2.migration.clusters.view import Place
 
@@ -37,8 +38,8 @@ class Ledger:
 
     def read(self) -> dict[str, datetime]:
         """All entries."""
-        _, stored = self._find(source_token.read(self._source))
-        return {key: datetime.fromisoformat(value) for key, value in _entries(stored).items()}
+        _, parts = self._load(source_token.read(self._source))
+        return {key: datetime.fromisoformat(value) for key, value in _entries(parts).items()}
 
     def note(self, *entries: str) -> None:
         """Write them down with the present time, unless they are there."""
@@ -49,24 +50,24 @@ class Ledger:
         self.replace(entries, ())
 
     def replace(self, old: Collection[str], new: Collection[str]) -> None:
-        """Strike and note in one write. An entry that is in both keeps its time."""
+        """Strike and note, in one write unless the ledger is large. An entry that is in both keeps its time."""
         if not (old or new):
             return
 
         token = source_token.read(self._source)
-        name, stored = self._find(token)
-        kept = {key: value for key, value in _entries(stored).items() if key in new or key not in old}
+        name, parts = self._load(token)
+        kept = {key: value for key, value in _entries(parts).items() if key in new or key not in old}
         entries = {**dict.fromkeys(new, now()), **kept}
-        if entries == _entries(stored):
+        if entries == _entries(parts):
             return
 
         if entries and not token:
             token = source_token.issue(self._source)
-            name, stored = self._find(token)
+            name, parts = self._load(token)
 
-        marks = {key: value for key, value in stored.items() if key.startswith(_VERIFIED)}
+        marks = {key: value for key, value in parts[0].items() if key.startswith(_VERIFIED)}
         owner = dict.fromkeys((_SOURCE + self._source.identity, _TWIN + token), now()) if entries else {}
-        store(self._target, name, stored, marks | owner | entries)
+        store_parts(self._target, name, parts, marks | owner, entries)
 
     def close(self, scope: str, *, is_verified: bool = False) -> None:
         """Remove all entries, and set or remove the mark of the migration that `scope` describes."""
@@ -80,6 +81,10 @@ class Ledger:
     def is_verified(self, scope: str) -> bool:
         """Whether `close` has marked it, and no migration of this source has begun since."""
         return _VERIFIED + scope in load(self._target, _SHARED) and not self.read()
+
+    def _load(self, token: str) -> tuple[str, list[Part]]:
+        name, first = self._find(token)
+        return name, load_parts(self._target, name, first)
 
     def _find(self, token: str) -> tuple[str, dict[str, Any]]:
         """The name and value of the parameter that has this source's entries, or will get them."""
@@ -113,5 +118,6 @@ def _owner(stored: dict[str, Any]) -> set[str]:
     return {key for key in stored if key.startswith((_SOURCE, _TWIN))}
 
 
-def _entries(stored: dict[str, Any]) -> dict[str, Any]:
+def _entries(parts: Iterable[Part]) -> dict[str, Any]:
+    stored = {key: value for part in parts for key, value in part.items()}
     return {key: value for key, value in stored.items() if not key.startswith((_SOURCE, _TWIN, _VERIFIED))}
