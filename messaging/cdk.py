@@ -4,8 +4,10 @@
     tables.grant_consume(task_role)
     tables.grant_relay(task_role)
 
-The only module that needs aws-cdk-lib: install the library's extra `cdk`.
+Only this module and `table_key.py` need aws-cdk-lib: install the library's extra `cdk`.
 """
+
+from collections.abc import Sequence
 
 import aws_cdk as cdk
 from aws_cdk import aws_cloudwatch as cloudwatch
@@ -20,6 +22,7 @@ from messaging import metrics
 from messaging.ownership import VIRTUAL_HOST_VARIABLE
 from messaging.schema import EXPIRES_AT, INBOX_KEY, OUTBOX_PARTITION_KEY, OUTBOX_SORT_KEY
 from messaging.settings import PREFIX
+from messaging.table_key import create_key, grant_key
 
 RUNBOOK = "docs/runbook.md"
 """Of the project that this library is part of. It has a section for each alarm."""
@@ -39,7 +42,10 @@ class MessagingTables(Construct):
     `virtual_host`: the one that the events are for. A producer without a broker login needs it in `environment`.
     `keep`: only stored as `.keep`, for you to pass to the inbox. It does not change the tables.
     `topic`: gets the alarms.
-    `key`: encrypts the tables. Default: the key that AWS manages.
+    `key`: encrypts the tables. Default: a new one, so that a policy such as ReadOnlyAccess cannot read them. Either is
+    stored as `.key`.
+    `roles`: the ARNs of further roles or users that may use the new key, with wildcards if you like. They still need
+    permissions for the tables.
     `stream`: turns on a stream of the outbox table. A reader of it can wake the relays.
     """
 
@@ -53,13 +59,17 @@ class MessagingTables(Construct):
         keep: cdk.Duration | None = None,
         topic: sns.ITopic | None = None,
         key: kms.IKey | None = None,
+        roles: Sequence[str] = (),
         stream: dynamodb.StreamViewType | None = None,
         removal_policy: cdk.RemovalPolicy = cdk.RemovalPolicy.RETAIN,
     ) -> None:
         super().__init__(scope, id)
         self.keep = keep or cdk.Duration.days(14)
         self._virtual_host = virtual_host
-        self._key = key
+        if key and roles:
+            raise ValueError("roles: it applies only to the construct's own key; allow them kms:Decrypt on yours")
+        self.key = key or create_key(self, name=name, roles=roles, removal_policy=removal_policy)
+        self._has_own_key = key is None
         self._removal_policy = removal_policy
         self.inbox = self._table("Inbox", INBOX_KEY, expires=True)
         # Events never expire. Sequence numbers of idle keys do, and the records of relays that have ended.
@@ -113,8 +123,10 @@ class MessagingTables(Construct):
 
     def _grant(self, grantee: iam.IGrantable, table: dynamodb.Table, *calls: str) -> None:
         table.grant(grantee, *(f"dynamodb:{call}" for call in calls))
-        if self._key:
-            self._key.grant_encrypt_decrypt(grantee)
+        if self._has_own_key:
+            grant_key(self.key, grantee)
+        else:
+            self.key.grant_encrypt_decrypt(grantee)
 
     def _table(
         self,
@@ -128,15 +140,14 @@ class MessagingTables(Construct):
         def attribute(name: str) -> dynamodb.Attribute:
             return dynamodb.Attribute(name=name, type=dynamodb.AttributeType.STRING)
 
-        managed = dynamodb.TableEncryption.CUSTOMER_MANAGED if self._key else dynamodb.TableEncryption.AWS_MANAGED
         return dynamodb.Table(
             self,
             id,
             partition_key=attribute(partition_key),
             sort_key=attribute(sort_key) if sort_key else None,
             billing_mode=dynamodb.BillingMode.PAY_PER_REQUEST,
-            encryption=managed,
-            encryption_key=self._key,
+            encryption=dynamodb.TableEncryption.CUSTOMER_MANAGED,
+            encryption_key=self.key,
             point_in_time_recovery_specification=dynamodb.PointInTimeRecoverySpecification(
                 point_in_time_recovery_enabled=True
             ),

@@ -29,9 +29,12 @@ class MessagingStack(DeploymentStack):
             name=environment.cluster_name,
             keep=keep,
             topic=topic,
+            roles=settings.roles,
             removal_policy=self.protected_retention,
         )
         for kind, table in (("inbox", tables.inbox), ("outbox", tables.outbox), ("records", tables.records)):
             pin(table, kind.capitalize())
             self.publish(f"{kind}-table", table.table_name, f"DynamoDB table: {kind} (messaging/README.md)")
+        pin(tables.key, "Key")
+        self.publish("messaging-key-arn", tables.key.key_arn, "KMS key that a role needs to use the messaging tables")
         self.publish("inbox-keep-days", str(settings.keep_days), "Days for which inboxes must remember a message")

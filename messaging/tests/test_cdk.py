@@ -38,7 +38,7 @@ def allowed(template: Any) -> dict[str, set[str]]:
                 # CDK names a table's indexes beside it, as nothing when there are none.
                 target = targets[0] if isinstance(targets, list) else targets
                 name = target if isinstance(target, str) else target["Fn::GetAtt"][0]
-                kind = next((kind for kind in ("Inbox", "Outbox", "Records") if kind in name), name)
+                kind = next((kind for kind in ("Inbox", "Outbox", "Records", "Key") if kind in name), name)
                 actions = statement["Action"]
                 found.setdefault(kind, set()).update([actions] if isinstance(actions, str) else actions)
     return found
@@ -47,7 +47,7 @@ def allowed(template: Any) -> dict[str, set[str]]:
 def test_the_construct_needs_nothing_but_a_stack() -> None:
     template = alone(lambda tables, role: None)
     assert sorted(r["Type"] for r in template["Resources"].values() if r["Type"] != "AWS::IAM::Role") == sorted(
-        [TABLE] * 3 + [ALARM] * 4
+        [TABLE] * 3 + [ALARM] * 4 + ["AWS::KMS::Key"]
     )
     assert all("AlarmActions" not in r["Properties"] for r in template["Resources"].values())
 
@@ -111,11 +111,21 @@ def test_a_key_of_ones_own_encrypts_the_tables_and_comes_with_the_grants() -> No
     template = alone(lambda tables, role: tables.grant_produce(role), own_key=True)
     tables = [r["Properties"] for r in template["Resources"].values() if r["Type"] == TABLE]
     assert {table["SSESpecification"]["SSEType"] for table in tables} == {"KMS"}
-    [key] = [name for name in allowed(template) if name.startswith("Key")]
-    assert "kms:Decrypt" in allowed(template)[key]
+    assert "kms:Decrypt" in allowed(template)["Key"]
+    assert sum(r["Type"] == "AWS::KMS::Key" for r in template["Resources"].values()) == 1
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"roles": ["billing"]}, {"roles": ["arn:aws:iam::111122223333:role/*"]}, {"roles": ["any"], "own_key": True}],
+)
+def test_roles_that_would_have_no_effect_or_open_the_key_to_all_are_refused(options) -> None:
+    with pytest.raises(ValueError, match="roles: "):
+        alone(lambda tables, role: None, **options)
 
 
 METRIC = {"*": {"cloudwatch:PutMetricData"}}
+KEY = {"Key": {"kms:Decrypt"}}
 
 
 def test_each_purpose_is_granted_what_the_library_calls_for_it_and_nothing_else() -> None:
@@ -124,15 +134,16 @@ def test_each_purpose_is_granted_what_the_library_calls_for_it_and_nothing_else(
     produce = alone(lambda tables, role: tables.grant_produce(role))
     consume = alone(lambda tables, role: tables.grant_consume(role))
     relay = alone(lambda tables, role: tables.grant_relay(role))
-    assert allowed(produce) == {"Outbox": read_write}
-    assert allowed(consume) == {"Outbox": read_write, "Inbox": read_write} | METRIC
-    assert allowed(alone(lambda tables, role: tables.grant_keep_records(role))) == {"Records": read_write} | METRIC
+    assert allowed(produce) == {"Outbox": read_write} | KEY
+    assert allowed(consume) == {"Outbox": read_write, "Inbox": read_write} | METRIC | KEY
+    records = alone(lambda tables, role: tables.grant_keep_records(role))
+    assert allowed(records) == {"Records": read_write} | METRIC | KEY
     repair = alone(lambda tables, role: tables.grant_repair(role))
     assert allowed(relay) | {"Inbox": read_write} == allowed(repair) | METRIC
     assert "Inbox" not in allowed(relay)
     bench = Bench()
     bench.inbox(check_first=True).process(a_message(), deposit)
-    assert used(bench) == {name: actions for name, actions in allowed(consume).items() if name != "*"}
+    assert used(bench) == {name: actions for name, actions in allowed(consume).items() if name not in METRIC | KEY}
     bench.broker.bindings.clear()
     bench.inbox().process(a_message("m2"), deposit)
     bench.client.calls.clear()

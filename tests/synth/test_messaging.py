@@ -17,13 +17,14 @@ from tests.synth.test_observability import anchors
 from tests.synth.test_snapshots import SNAPSHOTS
 
 ACCOUNT = "111122223333"
+ROLE = f"arn:aws:iam::{ACCOUNT}:role/billing-*"
 TABLE, ALARM = "AWS::DynamoDB::Table", "AWS::CloudWatch::Alarm"
 
 
 @pytest.fixture(scope="module")
 def environment() -> Environment:
     """One where everything is on that can be."""
-    return load("production").model_copy(update={"messaging": Messaging()})
+    return load("production").model_copy(update={"messaging": Messaging(roles=(ROLE,))})
 
 
 @pytest.fixture(scope="module")
@@ -50,10 +51,12 @@ def test_templates_match_the_snapshot(with_messaging: Synthesis) -> None:
 def test_the_tables_are_on_demand_encrypted_recoverable_retained_and_guarded(with_messaging: Synthesis) -> None:
     tables = with_messaging.resources(TABLE, "messaging")
     assert set(tables) == {"Inbox", "Outbox", "Records"}
+    key = {"Fn::GetAtt": ["Key", "Arn"]}
+    assert with_messaging.resources("AWS::KMS::Key", "messaging")["Key"]["DeletionPolicy"] == "Retain"
     for table in tables.values():
         properties = table["Properties"]
         assert properties["BillingMode"] == "PAY_PER_REQUEST"
-        assert properties["SSESpecification"] == {"SSEEnabled": True}
+        assert properties["SSESpecification"] == {"SSEEnabled": True, "SSEType": "KMS", "KMSMasterKeyId": key}
         assert properties["PointInTimeRecoverySpecification"] == {"PointInTimeRecoveryEnabled": True}
         assert properties["DeletionProtectionEnabled"] is True
         assert table["DeletionPolicy"] == table["UpdateReplacePolicy"] == "Retain"
@@ -61,7 +64,7 @@ def test_the_tables_are_on_demand_encrypted_recoverable_retained_and_guarded(wit
 
 def test_inboxes_are_told_how_long_to_remember(with_messaging: Synthesis, environment: Environment) -> None:
     assert with_messaging.parameters()["inbox-keep-days"] == "14"
-    assert Messaging(longest_delay_days=7, replay_days=1).keep_days == MINIMUM_KEEP.days
+    assert Messaging(roles=(), longest_delay_days=7, replay_days=1).keep_days == MINIMUM_KEEP.days
     names = with_messaging.parameters().keys()
     assert {"inbox-table", "outbox-table", "records-table"} <= names
 

@@ -9,7 +9,7 @@ from moto.core.parse import QueryParser
 from moto.core.responses import ActionResult
 from moto.ec2.models import ec2_backends
 from moto.ec2.responses.elastic_block_store import ElasticBlockStore
-from moto.kms.models import KmsBackend, kms_backends
+from moto.kms.models import Key, KmsBackend, kms_backends
 from moto.route53 import models as route53
 from moto.route53.models import FakeZone, Route53Backend, route53_backends
 from moto.secretsmanager.models import FakeSecret, SecretsManagerBackend
@@ -27,6 +27,11 @@ def _create_key_with_tags(original: Any, *positional: Any, **named: Any) -> Any:
     if tags := named.get("tags"):
         named["tags"] = [{f"Tag{key.removeprefix('Tag')}": value for key, value in tag.items()} for tag in tags]
     return original(*positional, **named)
+
+
+def update_key(key: Key, properties: dict[str, Any]) -> None:
+    """Apply a changed template's key policy. Other changes of a key are not emulated."""
+    key.policy = properties["KeyPolicy"]
 
 
 @around(SimpleSystemManagerBackend, "put_parameter")

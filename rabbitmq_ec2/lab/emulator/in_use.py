@@ -28,7 +28,8 @@ def _table(self: DynamoDBBackend, name: str) -> None:
 
 
 def update_table(table: Table, properties: dict[str, Any]) -> None:
-    """Apply a changed template's deletion protection. Other changes of a table are not emulated."""
+    """Apply a changed template's deletion protection and key. Other changes of a table are not emulated."""
+    table.sse_specification = properties.get("SSESpecification")
     table.deletion_protection_enabled = str(properties.get("DeletionProtectionEnabled")).lower() == "true"
 
 

@@ -130,7 +130,7 @@ def as_production(settings):
     del production["access"]["private_zone"]  # this machine could not resolve its names
     own = {key: settings[key] for key in ("name", "cluster_name", "aws_endpoint", "versions")}
     settings.clear()
-    settings |= production | own | {"messaging": {}}
+    settings |= production | own | {"messaging": {"roles": []}}
 
 
 @pytest.fixture(scope="module")

@@ -25,11 +25,12 @@ from moto.ec2.models.elastic_block_store import Volume
 from moto.ec2.models.security_groups import SecurityGroup
 from moto.efs.models import FileSystem
 from moto.elbv2.models import FakeLoadBalancer, FakeTargetGroup
+from moto.kms.models import Key
 from moto.logs.models import LogGroup
 from moto.s3.models import FakeBucket
 
 from rabbitmq_ec2.constructs.template_changes import name_property, references, replaced_for
-from rabbitmq_ec2.lab.emulator import efs, elb, functions, in_use, logs, s3
+from rabbitmq_ec2.lab.emulator import corrections, efs, elb, functions, in_use, logs, s3
 from rabbitmq_ec2.lab.emulator.autoscaling import groups
 from rabbitmq_ec2.lab.emulator.cloudformation import exports, rolling, security_groups, signals
 from rabbitmq_ec2.lab.emulator.cloudformation.custom import CustomResource, is_custom
@@ -61,6 +62,7 @@ UPDATES: dict[type, Update] = {
     FileSystem: efs.update_file_system,
     SecurityGroup: security_groups.update_group,
     Table: in_use.update_table,
+    Key: corrections.update_key,
     FakeBucket: s3.update_bucket,
     LambdaFunction: functions.update_function,
     LogGroup: logs.update_log_group,

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from urllib.parse import unquote
 
 from moto.autoscaling.models import autoscaling_backends
+from moto.dynamodb.models import dynamodb_backends
 from moto.ec2.models import ec2_backends
 from moto.iam.models import iam_backends
 from moto.kms.models import kms_backends
@@ -51,6 +52,8 @@ def wanted(request: Request, inherited: frozenset[str] = frozenset()) -> Iterabl
     action = f"{request.service}:{request.operation}"
     if request.service == "s3":
         return _s3_wanted(request)
+    if action in ("dynamodb:TransactGetItems", "dynamodb:TransactWriteItems"):
+        return _transaction_wanted(request)
     if (find := _RESOURCES.get(action)) is None:
         raise UnknownCallError(f"which resource is {action} judged on? Add it to lab/emulator/iam/actions.py")
     needed = [(action, resource) for resource in find(request)]
@@ -69,6 +72,8 @@ def wanted(request: Request, inherited: frozenset[str] = frozenset()) -> Iterabl
             ]
     if action == "acm:ImportCertificate" and request.parameters.get("Tags"):
         needed.append(("acm:AddTagsToCertificate", needed[0][1]))
+    if request.service == "dynamodb" and request.operation not in ("DescribeTable", "GetShardIterator"):
+        needed += [("kms:Decrypt", key) for _, table in needed if (key := _table_key(table.arn, request.region))]
     if action == "sts:AssumeRole":
         needed += [(more, needed[0][1]) for more in sorted(inherited | role_chaining.requested(request.parameters))]
     if action == "ec2:AttachVolume":
@@ -83,6 +88,13 @@ def wanted(request: Request, inherited: frozenset[str] = frozenset()) -> Iterabl
     if action == "autoscaling:UpdateAutoScalingGroup" and "LaunchTemplate.LaunchTemplateId" in request.parameters:
         needed += _launch_from_template(request)
     return needed
+
+
+def _transaction_wanted(request: Request) -> Iterator[tuple[str, Resource]]:
+    """https://docs.aws.amazon.com/amazondynamodb/latest/developerguide/transaction-apis-iam.html"""
+    for item in request.parameters["TransactItems"]:
+        for kind, parameters in item.items():
+            yield from wanted(replace(request, operation=f"{kind}Item", parameters=parameters))
 
 
 def _launch_from_template(request: Request) -> Iterator[tuple[str, Resource]]:
@@ -182,6 +194,28 @@ def _free(_: Request) -> Iterable[Resource]:
 def _table(request: Request) -> Iterable[Resource]:
     names = request.parameters.get("RequestItems") or [request.parameters["TableName"]]
     return [Resource(name if name.startswith("arn:") else request.arn(f"table/{name}")) for name in names]
+
+
+def _stream(request: Request) -> Iterable[Resource]:
+    """In moto, an iterator begins with its stream's ARN."""
+    return [Resource(request.parameters.get("StreamArn") or request.parameters["ShardIterator"].partition("|")[0])]
+
+
+def _table_key(arn: str, region: str) -> Resource | None:
+    """The customer managed key of a table or its stream. DynamoDB decrypts with it in the name of each caller.
+
+    AWS remembers the answer for five minutes, and this does not. The key that AWS manages admits the whole account.
+    https://docs.aws.amazon.com/amazondynamodb/latest/developerguide/encryption.usagenotes.html
+    https://github.com/aws/aws-cdk/issues/10010, https://github.com/aws/aws-cdk/issues/22796
+    """
+    table = dynamodb_backends[ACCOUNT][region].tables.get(arn.split("/")[1])
+    key_id = (getattr(table, "sse_specification", None) or {}).get("KMSMasterKeyId")
+    keys = kms_backends[ACCOUNT][region]
+    if not key_id or "alias/aws/dynamodb" in keys.keys[keys.get_key_id(key_id)].aliases:
+        return None
+
+    key = key_through(key_id, region, "dynamodb")
+    return replace(key, context={**key.context, "kms:calleraccount": ACCOUNT})
 
 
 def _file_system(request: Request) -> Iterable[Resource]:
@@ -364,6 +398,8 @@ _RESOURCES: Mapping[str, _Find] = {
         ("cloudwatch", _namespace, "PutMetricData"),
         ("cloudwatch", _dataset, "GetMetricData"),
         ("dynamodb", _table, "BatchGetItem DeleteItem GetItem PutItem UpdateItem"),
+        ("dynamodb", _table, "BatchWriteItem ConditionCheckItem DescribeTable Query Scan"),
+        ("dynamodb", _stream, "GetRecords GetShardIterator"),
         (
             "ec2",
             _none,
