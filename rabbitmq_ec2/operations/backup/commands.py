@@ -24,7 +24,7 @@ from rabbitmq_ec2.operations.backup.request import Request, parse_skipped
 from rabbitmq_ec2.operations.backup.restore import Result, apply, default_mibps, verify
 from rabbitmq_ec2.operations.backup.rules import Verdict, verdict_rule
 from rabbitmq_ec2.operations.backup.scope import Scope
-from rabbitmq_ec2.operations.backup.screen import about_access, backup_row, plan_document, plan_lines
+from rabbitmq_ec2.operations.backup.screen import about_access, backup_row, plan_document, plan_lines, success_lines
 from rabbitmq_ec2.operations.backup.space import check_space
 from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.backup.target import Target
@@ -248,7 +248,7 @@ def _conclude(plan: Plan, result: Result, request: Request, *, applied: bool, fo
     if verdict is Verdict.DRY_RUN:
         show(document, as_json, ["dry run: nothing was changed. Add --yes to restore."])
     elif verdict is Verdict.COMPLETE:
-        show(document, as_json, [*lines, "restore complete"])
+        show(document, as_json, [*lines, *success_lines(plan)])
     else:
         lines += [f"not restored: {line}" for line in missing]
         lines += [f"refused: {line}" for line in result.refused]

@@ -8,6 +8,7 @@ from itertools import islice
 from rabbitmq_ec2.cluster.backup.archive import Queue
 from rabbitmq_ec2.cluster.backup.definitions import Definitions, identities
 from rabbitmq_ec2.cluster.backup.findings import DEFINITION
+from rabbitmq_ec2.cluster.limits import HOLDING_QUEUES
 from rabbitmq_ec2.operations.backup.catalog import Catalog
 from rabbitmq_ec2.operations.backup.choice import (
     Choice,
@@ -22,11 +23,11 @@ from rabbitmq_ec2.operations.backup.hash_rings import ring_warnings
 from rabbitmq_ec2.operations.backup.remedies import Remedies
 from rabbitmq_ec2.operations.backup.replay import Replay
 from rabbitmq_ec2.operations.backup.request import Request
-from rabbitmq_ec2.operations.backup.rules import Messages, is_throttled, message_rule
-from rabbitmq_ec2.operations.backup.scope import Scope, queues_of
+from rabbitmq_ec2.operations.backup.rules import Definition, Messages, is_throttled, message_rule, seems_recreated
+from rabbitmq_ec2.operations.backup.scope import Scope, of_vhost, queues_of
 from rabbitmq_ec2.operations.backup.stored import Backup, timestamp
-from rabbitmq_ec2.operations.backup.target import Recovery, Target, moves_messages
-from rabbitmq_ec2.operations.backup.transfer import Entry
+from rabbitmq_ec2.operations.backup.target import Difference, Recovery, Target, moves_messages
+from rabbitmq_ec2.operations.backup.transfer import Entry, describe
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 
 SEARCHED_FOR_HINT = 10
@@ -59,6 +60,8 @@ class Plan:
     """The definitions among the obstacles."""
     full: list[FullQueue] = field(default_factory=list)
     """The queues that end up full unless their consumers run."""
+    revoked: list[str] = field(default_factory=list)
+    """The objects among `left_out` that may have been deleted on purpose."""
 
     @property
     def forwarding(self) -> set[Queue]:
@@ -91,6 +94,7 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     difference = target.compare(choice.backup, selected)
     safe, refused = spare_dead_letters(target, difference.create, difference.failed.append)
     plan = Plan(choice.backup, safe, difference.left_out, difference.incomplete + refused, failed=difference.failed)
+    _explain_revoked(plan, difference, target, selected, remedies)
 
     messages = message_rule(request, force=target.force, is_own_backup=choice.is_own, is_new=choice.is_new)
     plan.gaps += _unsaved_definitions(choice.backup, scope, scope.route(saved), remedies, messages)
@@ -108,6 +112,36 @@ def make_plan(catalog: Catalog, target: Target, request: Request) -> Plan:
     plan.warnings += ring_warnings(saved, plan.create, target.after(plan.create))
     _add_leases(plan, target, selected)
     return plan
+
+
+def _explain_revoked(
+    plan: Plan, difference: Difference, target: Target, selected: Definitions, remedies: Remedies
+) -> None:
+    """Access that probably went with its virtual host is a gap. Any other is not, or each revocation would be one."""
+    vhosts = {item["vhost"] for _, item in difference.revoked if "vhost" in item}
+    recreated = {vhost for vhost in vhosts if _seems_recreated(vhost, selected, difference.create)}
+
+    for section, item in difference.revoked:
+        name = describe(section, item)
+        lacks_user = "user" in item and not target.has_user(item["user"])
+        if item.get("vhost") in recreated and not lacks_user:
+            time = timestamp(plan.definitions_from.time)
+            command = remedies.command(Scope(item["vhost"]), time, "--force", "--definitions-only")
+            plan.gaps.append(
+                f"{name} (its virtual host seems to have been deleted and created again; unless this was deleted on "
+                f"purpose, run: {command})"
+            )
+        else:
+            plan.left_out.append(f"{name} ({Definition.REVOKED.value})")
+            plan.revoked.append(name)
+
+
+def _seems_recreated(vhost: str, saved: Definitions, missing: Definitions) -> bool:
+    def count(definitions: Definitions) -> int:
+        # The agent adds the holding queues to any virtual host.
+        return sum(queue["name"] not in HOLDING_QUEUES for queue in of_vhost(definitions, vhost)["queues"])
+
+    return seems_recreated(saved_queues=count(saved), missing_queues=count(missing))
 
 
 def _unsaved_definitions(

@@ -76,7 +76,7 @@ def apply(
         with renewal:
             if plan.replay:
                 result.refused += _redeclare_expired(plan.replay, target, result.failed.append)
-            target.record_ungranted(plan.create)
+            target.record_ungranted(plan.create, plan.failed)
             for section, items in plan.create.items():
                 # Again, because the plan may be minutes old.
                 safe, unsafe = spare_dead_letters(target, {section: items}, result.failed.append)

@@ -41,6 +41,14 @@ def definition_rule(
     return Definition.REVOKED if may_be_revoked and not force else Definition.ADDED
 
 
+def seems_recreated(*, saved_queues: int, missing_queues: int) -> bool:
+    """Whether a live virtual host was probably deleted since the backup. Only the agent records that it created one.
+
+    One missing queue proves nothing, because queues expire. Nor need all be missing, because applications declare them.
+    """
+    return 2 * missing_queues > saved_queues
+
+
 class Messages(Enum):
     """Why a restore adds messages, or why it does not."""
 

@@ -74,7 +74,7 @@ def plan_lines(plan: Plan, target: Target) -> list[str]:
         f"Definitions: backup {plan.definitions_from}",
         *([f"Messages:    backup {plan.replay.backup}"] if plan.replay else []),
         "Will come back:",
-        *(f"  {line}" for line in coming or ["nothing" if plan.incomplete else "nothing is missing"]),
+        *(f"  {line}" for line in coming or ["nothing" if plan.incomplete or plan.revoked else "nothing is missing"]),
         *access,
         "Will not come back:",
         *(f"  {line}" for line in [*plan.incomplete, *plan.left_out, "exclusive and transient queues"]),
@@ -99,6 +99,15 @@ def about_access(access: list[str], *, applied: bool) -> list[str]:
         *(f"  {line}" for line in access),
         f"  If one of these was revoked on purpose, delete it again {when}.",
     ]
+
+
+def success_lines(plan: Plan) -> list[str]:
+    """The end of a restore that met no obstacle. It is complete only if it has held nothing back."""
+    if not plan.revoked:
+        return ["restore complete"]
+
+    heading = "restored, except what may have been deleted on purpose; --force restores it:"
+    return [heading, *(f"  {name}" for name in plan.revoked)]
 
 
 def _shortened(lines: list[str]) -> list[str]:

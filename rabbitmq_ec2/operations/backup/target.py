@@ -42,8 +42,11 @@ UNFINISHED = "global-parameters/internal_unfinished_restores"
 """The management API path that stores a list of Recovery under `recoveries`. It is not exported."""
 
 UNGRANTED = "global-parameters/internal_ungranted_permissions"
-"""Stores, under `permissions`, the virtual host and user of those that a restore still owes a virtual host that was
-deleted. A repeat would take them for revoked. It is not exported."""
+"""Stores the identities of the `permissions`, and of the shovels and upstreams among the `parameters`, that a restore
+still owes a virtual host that was deleted. A repeat would take them for revoked. It is not exported."""
+
+Grant = tuple[str, ...]
+"""A section, and the fields that identify one of its objects."""
 
 NEW_CLUSTER = timedelta(days=7)
 """For this long, or until it has been restored, a cluster prefers its predecessor's backups and accepts messages."""
@@ -65,6 +68,8 @@ class Difference:
     """Missing, and impossible or unsafe to create."""
     failed: list[Entry] = field(default_factory=list)
     """The objects that `incomplete` describes."""
+    revoked: list[Entry] = field(default_factory=list)
+    """Left out too, because they may have been deleted on purpose. They have no line yet."""
 
 
 @dataclass(frozen=True)
@@ -98,8 +103,8 @@ class Target:
         )
         begun = broker.get(UNFINISHED, dict)["value"]["recoveries"] if broker.has(UNFINISHED) else []
         self._unfinished = [record(Recovery, one) for one in begun if not self._has_ended(one["vhost"])]
-        owed = broker.get(UNGRANTED, dict)["value"]["permissions"] if broker.has(UNGRANTED) else []
-        self._ungranted: set[tuple[str, str]] = {(vhost, user) for vhost, user in owed}
+        owed = broker.get(UNGRANTED, dict)["value"] if broker.has(UNGRANTED) else {}
+        self._ungranted: set[Grant] = {(section, *names) for section, grants in owed.items() for names in grants}
         self._recreated = read_recreated(broker)
         self.cluster_id = cluster_id(broker)
         self.unreadable: list[Finding] = []
@@ -123,6 +128,10 @@ class Target:
     def vhost(self, name: str) -> Item | None:
         """The virtual host's definition, if it exists."""
         return self._live.find("vhosts", {"name": name})
+
+    def has_user(self, name: str) -> bool:
+        """Whether a login of exactly this name exists."""
+        return self._live.find("users", {"name": name}) is not None
 
     def queue(self, queue: Queue) -> QueueState | str | None:
         """None if it does not exist, and the reason if it does not answer. Raises Unreachable if nothing does."""
@@ -178,25 +187,33 @@ class Target:
         self.broker.change("PUT", RESTORED, {"value": self._restored})
         self._set_unfinished([one for one in self._unfinished if vhost not in (None, one.vhost)])
 
-    def record_ungranted(self, created: Definitions) -> None:
-        """Call it before these definitions are created, and `record_granted` afterwards."""
-        recreated = self._recreated.keys() & {one["vhost"] for one in created["permissions"]}
+    def record_ungranted(self, created: Definitions, postponed: Collection[Entry]) -> None:
+        """Call it before these definitions are created, and `record_granted` afterwards. A repeat adds `postponed`."""
+        wanted = [(section, item) for section, item in [*_entries(created), *postponed] if _is_grant(section, item)]
+        recreated = self._recreated.keys() & {item["vhost"] for _, item in wanted}
         new = recreated | {vhost["name"] for vhost in created["vhosts"]}
-        self._set_ungranted(self._ungranted | _grants(one for one in created["permissions"] if one["vhost"] in new))
+        owed = {_grant(section, item) for section, item in wanted if item["vhost"] in new}
+        self._set_ungranted(self._ungranted | owed)
 
         if recreated:
             others = {vhost: time for vhost, time in read_recreated(self.broker).items() if vhost not in recreated}
             write_recreated(self.broker, others)
 
     def record_granted(self, created: Definitions, failed: Collection[Entry]) -> None:
-        """From now on these permissions, and the live ones, count as revoked when they are missing."""
-        granted = (one for one in self.after(created)["permissions"] if ("permissions", one) not in failed)
-        self._set_ungranted(self._ungranted - _grants(granted))
+        """From now on these permissions and shovels, and the live ones, count as revoked when they are missing."""
+        granted = [entry for entry in _entries(self.after(created)) if _is_grant(*entry) and entry not in failed]
+        self._set_ungranted(self._ungranted - {_grant(*entry) for entry in granted})
 
-    def _set_ungranted(self, permissions: set[tuple[str, str]]) -> None:
-        if permissions != self._ungranted:
-            self.broker.change("PUT", UNGRANTED, {"value": {"permissions": sorted(permissions)}})
-            self._ungranted = permissions
+    def _set_ungranted(self, grants: set[Grant]) -> None:
+        if grants == self._ungranted:
+            return
+
+        by_section = {
+            section: [names for its, *names in sorted(grants) if its == section]
+            for section in ("permissions", "parameters")
+        }
+        self.broker.change("PUT", UNGRANTED, {"value": by_section})
+        self._ungranted = grants
 
     def compare(self, backup: Backup, saved: Definitions) -> Difference:
         """What the cluster lacks of `saved`, a part of the backup's definitions."""
@@ -207,6 +224,8 @@ class Target:
                 decision = self._decide(backup, section, item, managed)
                 if decision is Definition.ADDED:
                     self._add(found, section, item)
+                elif decision is Definition.REVOKED:
+                    found.revoked.append((section, item))
                 elif decision is not Definition.PRESENT:
                     found.left_out.append(f"{describe(section, item)} ({decision.value})")
         return found
@@ -230,7 +249,7 @@ class Target:
             found.create[section].append(item)
 
     def _will_have(self, user: str, created: Definitions) -> bool:
-        return bool(self._live.find("users", {"name": user})) or any(one["name"] == user for one in created["users"])
+        return self.has_user(user) or any(one["name"] == user for one in created["users"])
 
     def _renamed(self, section: str, items: list[Item], managed: Collection[str]) -> Iterator[Item]:
         """Permissions follow a managed user to the name that it has now. Those of a declared user are deployed."""
@@ -253,15 +272,14 @@ class Target:
         if section == "users":
             return True
 
-        if section == "permissions":
-            is_clusters_own = item["user"].removesuffix("-2") in USERS
-            recreated = self._recreated.get(item["vhost"])
-            went_with_vhost = recreated is not None and backup.time < parse_stamp(recreated)
-            if is_clusters_own or went_with_vhost or (item["vhost"], item["user"]) in self._ungranted:
-                return False
+        is_clusters_own = section == "permissions" and item["user"].removesuffix("-2") in USERS
+        if is_clusters_own or not _is_grant(section, item) or _grant(section, item) in self._ungranted:
+            return False
 
-        # What is missing with its whole virtual host was deleted with it.
-        return (section == "permissions" or moves_messages(item)) and self.vhost(item["vhost"]) is not None
+        # What was deleted with its whole virtual host was not revoked.
+        recreated = self._recreated.get(item["vhost"])
+        went_with_vhost = recreated is not None and backup.time < parse_stamp(recreated)
+        return self.vhost(item["vhost"]) is not None and not went_with_vhost
 
     def _obstacle(self, section: str, item: Item) -> str:
         if section == "exchanges" and item["type"] not in self._exchange_types:
@@ -286,8 +304,17 @@ def moves_messages(item: Item) -> bool:
     return item.get("component") in ("shovel", "federation-upstream")
 
 
-def _grants(permissions: Iterable[Item]) -> set[tuple[str, str]]:
-    return {(one["vhost"], one["user"]) for one in permissions}
+def _entries(definitions: Definitions) -> list[Entry]:
+    return [(section, item) for section, items in definitions.items() for item in items]
+
+
+def _is_grant(section: str, item: Item) -> bool:
+    """Whether it gives access to one virtual host's messages."""
+    return section == "permissions" or (section == "parameters" and moves_messages(item))
+
+
+def _grant(section: str, item: Item) -> Grant:
+    return section, *(item[name] for name in IDENTITY[section])
 
 
 def _has_only_strings(item: Item) -> bool:

@@ -1,10 +1,14 @@
 """A restore names all access that it adds, and never brings back a login whose password was in a secret."""
 
+import shlex
+
 import pytest
 
 from rabbitmq_ec2.cluster.backup.recreated import write_recreated
+from rabbitmq_ec2.cluster.limits import HOLDING_QUEUES
 from tests.unit.operations.backup import test_plan
 from tests.unit.operations.backup.printed import run_restore
+from tests.unit.operations.backup.test_backups import queue
 from tests.unit.operations.backup.test_plan import back_up
 
 cluster, broker, restore = test_plan.cluster, test_plan.broker, test_plan.restore
@@ -145,3 +149,62 @@ def test_a_revoked_login_of_a_managed_user_never_returns(cluster, restore, kept,
     assert cluster.definitions["users"] == logins(kept)
     permitted = {one["user"] for one in cluster.definitions["permissions"]}
     assert permitted == {name + suffix for name in ("administrator", "monitoring") for suffix in kept}
+
+
+def mover(component):
+    return {"vhost": "shop", "component": component, "name": "feed", "value": {"uri": "secret"}}
+
+
+@pytest.mark.parametrize("component", ["shovel", "federation-upstream"])
+@pytest.mark.parametrize("creator", ["agent", "restore"])
+def test_a_shovel_returns_once_with_its_virtual_host_even_in_a_repeat(cluster, broker, restore, creator, component):
+    lost = {"vhosts": cluster.definitions["vhosts"]} if creator == "restore" else {}
+    at = delete_after_backup(cluster, parameters=[mover(component)], **lost)
+    cluster.clock.sleep(30)
+    if creator == "agent":
+        write_recreated(broker, {"shop": cluster.clock.stamp()})
+
+    broker.refused = {"parameters"}
+    assert restore(at, "--definitions-only", "--yes").code == 4
+    broker.refused = set()
+    assert run_restore(at, "--from=backups", "--definitions-only", "--yes").stdout.endswith("restore complete\n")
+    assert cluster.definitions["parameters"] == [mover(component)]
+
+    cluster.definitions["parameters"] = []
+    assert restore(at, "--definitions-only", "--yes").code == 0
+    assert cluster.definitions["parameters"] == []
+
+
+@pytest.mark.usefixtures("restore")
+def test_access_to_a_virtual_host_that_another_tool_has_created_again_is_named_as_missing(cluster):
+    cluster.definitions["users"] = [user("orders")]
+    access = {"permissions": [permission("orders")], "parameters": [mover("shovel")]}
+    holding = [queue(name) for name in HOLDING_QUEUES]
+    at = delete_after_backup(cluster, queues=cluster.definitions["queues"] + holding, **access)
+    cluster.definitions["queues"] = holding
+
+    done = run_restore(at, "--from=backups", "--vhost=shop", "--definitions-only", "--yes")
+
+    assert (done.exit_code, "restore complete" in done.output) == (4, False)
+    missing = [line for line in done.stdout.splitlines() if line.startswith("not restored: ")]
+    assert [line.split()[2] for line in missing] == ["parameters:", "permissions:"]
+    remedy = shlex.split(missing[0].partition("rabbitmq-ec2 restore ")[2].removesuffix(")"))
+    assert run_restore(*remedy, "--yes").stdout.endswith("restore complete\n")
+    assert {section: cluster.definitions[section] for section in access} == access
+
+
+@pytest.mark.usefixtures("restore")
+def test_a_revocation_fails_no_restore_of_another_loss_but_is_not_called_complete(cluster):
+    cluster.definitions["users"] = [user("contractor")]
+    cluster.definitions["queues"].append(queue("invoices"))
+    at = delete_after_backup(cluster, permissions=[permission("contractor")])
+    cluster.definitions["queues"].pop()
+
+    for _ in range(2):
+        done = run_restore(at, "--from=backups", "--definitions-only", "--yes")
+        assert (done.exit_code, "restore complete" in done.output, "nothing is missing" in done.output) == (
+            0,
+            False,
+            False,
+        )
+        assert done.stdout.endswith("--force restores it:\n  permissions: shop contractor\n")
