@@ -52,10 +52,11 @@ def topology(sheet: Sheet = SHEET, yes: Yes = False, as_json: Json = False, gran
         "refused": sorted(f"{item}: {reason}" for item, reason in outcome.failed.items()),
         "revoked": list(map(str, outcome.after.revoked)),
     }
-    notes = [*_notes(found, outcome), *map(str, uncopied(sides))]
+    parameters = list(map(str, uncopied(sides)))
+    notes = [*_notes(found, outcome), *parameters]
 
     lines = [f"{key.replace('differing', 'differs'):<8} {text}" for key, texts in document.items() for text in texts]
-    lines = lines or ["the target's topology is complete"]
+    lines = lines or [_nothing_to_copy(found, parameters=len(parameters))]
     lines += [f"note     {note}" for note in notes]
     for change in found.changes:
         lines += [f"changes  {label}: {change.what}" for label in change.labels(len(change.names))]
@@ -82,6 +83,18 @@ def _require_copied(users: Sequence[str], found: Difference) -> None:
             "Name the user of a line that `migrate topology` marks as revoked.",
             ExitCode.BAD_INPUT,
         )
+
+
+def _nothing_to_copy(found: Difference, *, parameters: int) -> str:
+    """What is left out may be meant to stay behind, so it changes this line and not the exit code."""
+    skipped = [f"virtual host {vhost.name}" for vhost in found.occupied]
+    skipped += [f"user {user.name}" for user in found.left_out]
+    if parameters:
+        skipped.append(f"{parameters} {'parameter' if parameters == 1 else 'parameters'}")
+
+    if not skipped:
+        return "the target's topology is complete"
+    return f"the target has the source's topology, except {', '.join(skipped)}; see the notes"
 
 
 def _notes(found: Difference, outcome: Outcome) -> list[str]:

@@ -254,3 +254,25 @@ def test_a_deleted_virtual_host_returns_with_its_permissions_but_without_a_delet
     assert "permission of app in / is granted again" in topology()
     assert "revoked user leaked" in topology("--yes")
     assert [right["user"] for right in target.export["permissions"]] == ["app"]
+
+
+@pytest.mark.usefixtures("shared_name")
+def test_a_topology_without_a_virtual_host_is_not_called_complete(target, topology):
+    add_user(target, "team")
+    topology("--yes", vhost="shop")
+
+    said = topology(vhost="shop")
+    assert "complete" not in said
+    assert said.startswith("the target has the source's topology, except virtual host /;")
+
+    topology("--yes", vhost="/")
+    assert topology(vhost="/").startswith("the target's topology is complete")
+
+
+def test_a_topology_without_a_user_is_not_called_complete(source, topology):
+    add_user(source, "guest")
+    topology("--yes")
+
+    said = topology()
+    assert "complete" not in said
+    assert said.startswith("the target has the source's topology, except user guest;")
