@@ -59,8 +59,16 @@ def _traffic(measures: Measures) -> Sequence[cloudwatch.IWidget]:
         graph(
             "Connections and queues",
             *measures.each_node(names.CONNECTIONS),
-            right=[measures.cluster(names.QUEUES).with_(label="queues")],
+            right=[_all_queues(measures)],
         ),
+    )
+
+
+def _all_queues(measures: Measures) -> cloudwatch.IMetric:
+    """Each node sends the number that it leads once a minute, and the console lengthens the period with the range."""
+    led = measures.cluster(names.QUEUES, "Sum")
+    return cloudwatch.MathExpression(
+        expression="60 * led / PERIOD(led)", using_metrics={"led": led}, label="queues", period=led.period
     )
 
 

@@ -7,9 +7,13 @@ from datetime import UTC, datetime
 
 import pytest
 import requests
+from moto.cloudwatch.models import cloudwatch_backends
 
 from rabbitmq_ec2.cluster import metric_names as names
+from rabbitmq_ec2.lab.emulator.cloudwatch import dashboard
+from rabbitmq_ec2.lab.emulator.iam.callers import ACCOUNT
 from tests.synth.test_observability import alarms
+from tests.unit.lab.emulated_aws import REGION
 
 BLOCKED = "publishers-blocked-memory"
 NORMAL, HIGH, FULL = 50, 95, 101
@@ -85,6 +89,22 @@ def test_the_dashboard_names_the_queues_that_the_agents_log(aws, synthesised):
     aws.logs.put_log_events(logGroupName="token", logStreamName="node", logEvents=events)
 
     assert table_rows(aws) == [("&lt;b&gt; in /", "100", "100"), ("a in /", "0", "90")]
+
+
+def test_the_dashboard_shows_the_queues_of_all_nodes(aws, synthesised):
+    _, parts = synthesised("local").only("AWS::CloudWatch::Dashboard")["Properties"]["DashboardBody"]["Fn::Join"]
+    body = json.loads("".join(part if isinstance(part, str) else "token" for part in parts))
+    body["widgets"] = [one for one in body["widgets"] if one["properties"].get("title") == "Connections and queues"]
+    aws.cloudwatch.put_dashboard(DashboardName="mine", DashboardBody=json.dumps(body))
+
+    common = {"MetricName": names.QUEUES, "Timestamp": datetime.now(UTC)}
+    common["Dimensions"] = [{"Name": names.CLUSTER, "Value": "rabbitmq-local"}]
+    aws.cloudwatch.put_metric_data(
+        Namespace=names.NAMESPACE, MetricData=[common | {"Value": led} for led in (9, 10, 11)]
+    )
+
+    [widget] = dashboard.read(cloudwatch_backends[ACCOUNT][REGION])["mine"]
+    assert list(dict(widget.lines)["queues"].values()) == [30]
 
 
 def table_rows(aws):
