@@ -99,7 +99,7 @@ alarms:
 logs:                                   # RabbitMQ, Consul, boot and agent, in CloudWatch Logs: about 0.57 USD a GB
   retention_days: 365                   # includes logins: check your audit requirements
 
-# messaging: {}                         # outbox and inbox tables: messaging/README.md
+# messaging: {roles: []}                # outbox and inbox tables: messaging/README.md
 
 tags:
   team: messaging

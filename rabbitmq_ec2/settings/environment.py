@@ -179,9 +179,25 @@ class Secrets(Section):
     )
 
 
+RoleArn = Annotated[
+    str,
+    Shape(
+        r"arn:aws(-cn|-us-gov)?:iam::\d{12}:(role|user)/[^*?\s]\S*",
+        "not the ARN of a role or user, or its name begins with a wildcard",
+        "Write it as arn:aws:iam::111122223333:role/billing-*.",
+    ),
+]
+
+
 class Messaging(Section):
     """DynamoDB tables for the messaging library: inbox, outbox and versioned records."""
 
+    roles: Annotated[tuple[RoleArn, ...], AsTuple] | None = Field(
+        default=None,
+        description="ARNs of the roles that use the tables, which may have wildcards. A deployment needs this list, "
+        "even if it is empty. Any other role needs kms:Decrypt on the tables' key, or it is refused "
+        "(messaging/README.md#who-can-read-the-tables).",
+    )
     longest_delay_days: int = Field(
         default=7,
         ge=7,
@@ -281,7 +297,7 @@ class Environment(Section):
     secrets: Secrets = Field(default_factory=Secrets, description="Automatic secret rotation.")
     messaging: Messaging | None = Field(
         default=None,
-        description="Tables for one service of the messaging library (messaging/README.md); `{}` uses the defaults. "
+        description="Tables for one service of the messaging library (messaging/README.md). "
         "Omit it if applications own their tables. Removing it later does not delete the stack.",
     )
     iam: Iam = Field(default_factory=Iam, description="Extra managed policies and a permissions boundary.")

@@ -12,6 +12,7 @@ from rabbitmq_ec2.settings.rules.environment import (
     ENVIRONMENT_RULES,
     amqp_is_encrypted,
     heartbeats_outpace_the_idle_timeout,
+    messaging_names_its_roles,
     throughput_guard_has_headroom,
 )
 from rabbitmq_ec2.settings.rules.existing_resources import EXISTING_RESOURCE_RULES
@@ -41,7 +42,7 @@ RULES = (
     *QUEUE_MONITORING_RULES,
 )
 
-DEPLOYMENT_RULES = (server_is_patched,)
+DEPLOYMENT_RULES = (server_is_patched, messaging_names_its_roles)
 """These refuse only a deployment. A cluster that already runs with such settings must remain operable."""
 
 

@@ -25,7 +25,7 @@ CHANGES = {
     "bootstrap_qualifier": "corp",
     "secrets": {"rotation_days": 30},
     "efs.throughput_guard": {"ceiling_mibps": 384},
-    "messaging": {},
+    "messaging": {"roles": []},
 }
 
 
@@ -51,7 +51,7 @@ def test_another_environment_in_the_same_app_is_unaffected(customized, synthesis
 
 
 def test_the_key_encrypts_data_and_secrets_and_their_readers_may_use_it(customized):
-    assert not customized.resources("AWS::KMS::Key")
+    assert [kind for kind in customized.templates if customized.resources("AWS::KMS::Key", kind)] == ["messaging"]
     for kind in ("AWS::EFS::FileSystem", "AWS::SecretsManager::Secret"):
         assert {one["KmsKeyId"] for one in customized.properties(kind)} == {KEY}
     policies = customized.properties("AWS::IAM::Policy")

@@ -44,7 +44,8 @@ def test_the_aws_solutions_pack_is_really_applied(tmp_path: Path) -> None:
 
 
 def test_cloudformation_itself_finds_nothing_nor_the_others_in_the_messaging_stack(tmp_path: Path) -> None:
-    everything = load("production").model_copy(update={"messaging": Messaging()})
+    messaging = Messaging(roles=("arn:aws:iam::111122223333:role/billing-*",))
+    everything = load("production").model_copy(update={"messaging": messaging})
     templates = synthesise(everything, tmp_path, apply_pack, validate=True).templates
     assert lint(json.dumps(templates["messaging"])) == []
 

@@ -61,7 +61,7 @@ def test_a_new_project_synthesizes_the_templates_of_the_checkout(installed, proj
         (project / "requirements.txt").read_text()
     )
     with (project / "environments/production.yaml").open("a") as file:
-        file.write("messaging: {}\n")
+        file.write("messaging: {roles: []}\n")
     installed.run("python", "-m", "pytest", "-k", "production", cwd=project)
 
     recorded = {file.name: file.read_text() for file in project.glob("tests/snapshots/production/*")}

@@ -334,6 +334,16 @@ def tags_are_few_and_distinct(environment: Environment) -> Iterator[Violation]:
             yield Violation((section, key), f"IAM treats this as the same key as {first}", "Keep one of them.")
 
 
+def messaging_names_its_roles(environment: Environment) -> Iterator[Violation]:
+    """No deployment takes the tables from a service unasked, by giving them a key that its role cannot use."""
+    if environment.messaging and environment.messaging.roles is None:
+        yield Violation(
+            ("messaging", "roles"),
+            "missing, and the tables' key refuses every role that is neither listed nor allowed kms:Decrypt on it",
+            "List the ARNs of the roles that use the tables, or write `roles: []` if none does yet.",
+        )
+
+
 ENVIRONMENT_RULES = (
     zones_are_three,
     zones_are_distinct,

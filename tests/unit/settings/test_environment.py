@@ -8,6 +8,7 @@ import pytest
 from rabbitmq_ec2.cluster.configuration import Member
 from rabbitmq_ec2.settings.environment import Instance
 from rabbitmq_ec2.settings.instance_types import INSTANCE_TYPES
+from rabbitmq_ec2.settings.findings import EnvironmentErrors
 from rabbitmq_ec2.settings.load import load_environment, warnings
 from tests.unit.settings.environment_files import ARCHIVED, ENVIRONMENTS, REMOVED, Changes, assert_only, findings, load
 
@@ -88,17 +89,17 @@ SINGLE_FIELDS = [
     ),
     wrong(
         "a delay that no exchange can do",
-        {"messaging": {"longest_delay_days": 50}},
+        {"messaging": {"roles": [], "longest_delay_days": 50}},
         "messaging.longest_delay_days",
         "49",
     ),
     wrong(
         "an inbox that forgets within 8 days",
-        {"messaging": {"longest_delay_days": 6}},
+        {"messaging": {"roles": [], "longest_delay_days": 6}},
         "messaging.longest_delay_days",
         "7",
     ),
-    wrong("no time to replay dead letters", {"messaging": {"replay_days": 0}}, "messaging.replay_days", "minimum, 1"),
+    wrong("no time to replay", {"messaging": {"roles": [], "replay_days": 0}}, "messaging.replay_days", "minimum, 1"),
     wrong("nobody may connect", {"access.amqp.allowed_cidrs": []}, "access.amqp.allowed_cidrs", "must not be empty"),
     wrong("an IPv6 network", {"access.amqp.allowed_cidrs.1": "::/0"}, "access.amqp.allowed_cidrs[1]", "IPv4 only"),
     wrong("a network of words", {"access.amqp.allowed_cidrs.1": "office/24"}, "access.amqp.allowed_cidrs[1]", "not an"),
@@ -434,9 +435,18 @@ def test_every_instance_type_exists_in_ec2() -> None:
     assert set(INSTANCE_TYPES) <= set(get_args(InstanceTypeType))
 
 
+def test_messaging_without_roles_still_opens_but_is_not_deployed(tmp_path: Path) -> None:
+    assert load(tmp_path, "production", {"messaging": {}}).messaging is not None
+    with pytest.raises(EnvironmentErrors, match=r"messaging\.roles"):
+        load_environment("production", tmp_path, to_deploy=True)
+
+    load(tmp_path, "production", {"messaging": {"roles": []}})
+    assert load_environment("production", tmp_path, to_deploy=True).messaging is not None
+
+
 def test_tables_for_messaging_are_off_unless_asked_for_and_remember_a_fortnight_by_default(tmp_path: Path) -> None:
     assert load(tmp_path, "production", {}).messaging is None
-    asked = load(tmp_path, "production", {"messaging": {}}).messaging
+    asked = load(tmp_path, "production", {"messaging": {"roles": []}}).messaging
     assert asked is not None
     assert asked.keep_days == 14
 
