@@ -4,6 +4,7 @@ The tables themselves, their alarms and who may do what: messaging/cdk.py.
 """
 
 from aws_cdk import Annotations, Duration
+from aws_cdk import aws_kms as kms
 from aws_cdk import aws_sns as sns
 from constructs import Construct
 
@@ -39,6 +40,7 @@ class MessagingStack(DeploymentStack):
         for kind, table in (("inbox", tables.inbox), ("outbox", tables.outbox), ("records", tables.records)):
             pin(table, kind.capitalize())
             self.publish(f"{kind}-table", table.table_name, f"DynamoDB table: {kind} (messaging/README.md)")
+        assert isinstance(tables.key, kms.Key), "the construct has created it"
         pin(tables.key, "Key")
         self.publish("messaging-key-arn", tables.key.key_arn, "KMS key that a role needs to use the messaging tables")
         self.publish("inbox-keep-days", str(settings.keep_days), "Days for which inboxes must remember a message")
