@@ -7,8 +7,8 @@ import pytest
 
 from rabbitmq_ec2.cluster.configuration import Member
 from rabbitmq_ec2.settings.environment import Instance
-from rabbitmq_ec2.settings.instance_types import INSTANCE_TYPES
 from rabbitmq_ec2.settings.findings import EnvironmentErrors
+from rabbitmq_ec2.settings.instance_types import INSTANCE_TYPES
 from rabbitmq_ec2.settings.load import load_environment, warnings
 from tests.unit.settings.environment_files import ARCHIVED, ENVIRONMENTS, REMOVED, Changes, assert_only, findings, load
 
