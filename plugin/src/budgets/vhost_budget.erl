@@ -27,7 +27,8 @@
 -define(CEILING, 2).
 %% Deliveries that one channel can save up: the most that a quorum queue sends without a prefetch limit.
 -define(MAX_CREDIT, 2000).
-%% messaging/pika_publisher.py recognizes this text. The name comes last, because AMQP cuts a reply at 255 bytes.
+%% messaging/pika_publisher.py and safeguard_shovels recognize this text. The name comes last, because AMQP cuts a reply at
+%% 255 bytes.
 -define(REFUSAL, "this team is over its budget of ~b bytes in all queues; consume or purge messages in virtual host '~ts'").
 %% What a reply has left for the name.
 -define(NAME_BYTES, 100).

@@ -47,7 +47,7 @@ drain(Req, Context) ->
 
 reason({running, Details}) ->
     case proplists:get_value(blocked_status, Details) of
-        blocked -> <<"a memory or disk alarm at the destination blocks it">>;
+        blocked -> <<"a memory or disk alarm at the destination blocks it, or the team's budget (max_bytes) there">>;
         _ -> null
     end;
 reason({terminated, Reason}) ->

@@ -2,6 +2,7 @@
 %%
 %% From RabbitMQ 4.3.7 on, a shovel with an AMQP 0-9-1 source requeues with basic.reject, and only after a refusal. That is
 %% treated as the basic.nack of earlier shovels. A shovel is known by the client properties of its connection.
+%% safeguard_remote_amqp10_shovels does the same for an AMQP 1.0 source.
 -module(safeguard_remote_shovels).
 -export([reject/5, exemption/0]).
 
