@@ -3,15 +3,15 @@
 The tables themselves, their alarms and who may do what: messaging/cdk.py.
 """
 
-from aws_cdk import Annotations, Duration
+from aws_cdk import Duration
 from aws_cdk import aws_kms as kms
 from aws_cdk import aws_sns as sns
 from constructs import Construct
 
 from messaging.cdk import MessagingTables
+from rabbitmq_ec2.constructs.deployment_refusals import annotate_refusals
 from rabbitmq_ec2.constructs.environment_scope import pin
 from rabbitmq_ec2.settings.environment import Environment
-from rabbitmq_ec2.settings.load import deployment_refusals
 from rabbitmq_ec2.stacks.deployment import DeploymentStack
 
 
@@ -24,8 +24,7 @@ class MessagingStack(DeploymentStack):
         )
         settings = environment.messaging
         assert settings, "composed only where the environment asks for it"
-        for refusal in deployment_refusals(environment):  # also if this stack is deployed alone
-            Annotations.of(self).add_error(refusal)
+        annotate_refusals(self, environment)  # also if this stack is deployed alone
 
         keep = Duration.days(settings.keep_days)
         self.tables = tables = MessagingTables(

@@ -15,6 +15,7 @@ from rabbitmq_ec2.cluster.rotation import USERS
 from rabbitmq_ec2.constructs import bundle
 from rabbitmq_ec2.constructs.artifacts import artifact_mirror
 from rabbitmq_ec2.constructs.deployment_checks import upgrade_check
+from rabbitmq_ec2.constructs.deployment_refusals import annotate_refusals
 from rabbitmq_ec2.constructs.environment_scope import ClusterPart, acknowledge
 from rabbitmq_ec2.constructs.management_certificate import certificate_secret
 from rabbitmq_ec2.constructs.node import Machine, RabbitNode, group_logical_id
@@ -26,7 +27,7 @@ from rabbitmq_ec2.constructs.security_groups import node_security_group
 from rabbitmq_ec2.constructs.storage import Storage
 from rabbitmq_ec2.constructs.target_groups import amqp_target_groups, management_target_group
 from rabbitmq_ec2.settings.environment import Environment
-from rabbitmq_ec2.settings.load import deployment_refusals, warnings
+from rabbitmq_ec2.settings.load import warnings
 from rabbitmq_ec2.settings.release_files import files_to_mirror
 
 
@@ -50,9 +51,7 @@ class Nodes(ClusterPart):
         is_default_version: bool = False,
     ) -> None:
         super().__init__(scope, id, environment=environment)
-        # Not an exception: `cdk destroy` runs the app too, and ignores these errors.
-        for refusal in deployment_refusals(environment):
-            cdk.Annotations.of(self).add_error(refusal)
+        annotate_refusals(self, environment)
         for field, warning in warnings(environment).items():
             cdk.Annotations.of(self).add_warning_v2(f"rabbitmq-ec2:{field}", f"{field}: {warning}")
         self.security_group = node_security_group(self, vpc, environment.access.egress, environment.access.prometheus)

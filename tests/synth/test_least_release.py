@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -21,6 +22,16 @@ def test_a_construct_has_an_error_that_names_the_patch():
     [error] = messages(stack, "aws:cdk:error")
     assert error.startswith("versions.rabbitmq.version: RabbitMQ 4.3.8")
     assert "`version: 4.3.9`" in error
+
+
+def test_the_report_of_an_earlier_synthesis_does_not_repeat_a_corrected_error():
+    stack = new_stack()
+    report = Path(stack.node.root.outdir, "validation-report.json")
+    report.write_text("{}")
+
+    RabbitMqCluster(stack, "Broker", vpc=imported_vpc(stack))
+
+    assert not report.exists()
 
 
 @pytest.mark.drill
@@ -56,3 +67,7 @@ def test_the_cdk_cli_refuses_to_synthesize_and_to_deploy_but_not_to_destroy(aws,
     # It then stops, because the example's account is not the emulator's.
     _, output = cdk("destroy", "--all", "--force")
     assert "destroying... [1/6]" in output, output
+
+    (tmp_path / "environments/development.yaml").write_text(json.dumps(settings).replace("4.3.8", "4.3.9"))
+    code, output = cdk("synth", "--quiet")
+    assert code == 0, output
