@@ -9,7 +9,7 @@
 
 %% ANN_DELIVERY_TIME, which the mc.hrl of RabbitMQ 4.3 lacks.
 -define(DELIVERY_TIME, dt).
-%% Milliseconds of its TTL that a due message must have left to reach a consumer.
+%% To reach a consumer, a due message must have half of its TTL left, and at least these milliseconds.
 -define(SHORTEST_LIFE, 1000).
 %% HOLDING_QUEUES and DISCARD, rabbitmq_ec2/cluster/limits.py
 -define(OF_CLUSTER, [<<"dead-letter">>, <<"unroutable">>, <<"dead-letter.discard">>]).
@@ -47,9 +47,9 @@ is_passing_through(#resource{name = Name} = QName, Msg) ->
 
 obstacle(QName, Wait, Msg) ->
     Ttls = [Ttl || Ttl <- [mc:ttl(Msg), queue_ttl(QName)], is_integer(Ttl)],
-    case {delayed_exchange_time:bounded(Wait), [Ttl || Ttl <- Ttls, Ttl < Wait + ?SHORTEST_LIFE]} of
+    case {delayed_exchange_time:bounded(Wait), [Ttl || Ttl <- Ttls, Ttl < Wait + max(Wait, ?SHORTEST_LIFE)]} of
         {Wait, []} -> none;
-        {Wait, [Ttl | _]} -> io_lib:format("its TTL of ~b ms runs during the wait: raise that, or use a delayed exchange", [Ttl]);
+        {Wait, [Ttl | _]} -> io_lib:format("its TTL of ~b ms runs during the wait: raise that to twice the wait, or use a delayed exchange", [Ttl]);
         _ -> "that is more than 100 years away: give milliseconds since 1970"
     end.
 

@@ -385,6 +385,15 @@ def test_a_message_that_would_expire_while_it_waits_is_ready_at_once(broker, cha
     assert headers.items() <= channel.basic_get(name, auto_ack=True)[1].headers.items()
 
 
+def test_a_message_waits_for_at_most_half_of_its_ttl(broker, channel, name):
+    queue(channel, name, message_ttl=60_000)
+
+    for seconds in (25, 35):
+        assert send(channel, name, headers=due_in(seconds)) == 1
+
+    assert ready_and_delayed(broker, name) == (1 + waiting(1)[0], waiting(1)[1])
+
+
 @pytest.mark.parametrize(
     "headers", [due_in(1, unit=10**6), {"x-opt-delivery-time": 2**63 - 1}], ids=["microseconds", "never"]
 )
@@ -474,6 +483,17 @@ def test_a_drop_head_queue_discards_ready_messages_but_no_scheduled_one(broker, 
 
     expected = (5, 3, (0, 5)) if broker_version() >= (4, 4) else (13, 0, (0, 0))
     receive_until(channel, lambda: (len(received), dead_letters(), ready_and_delayed(broker, name)) == expected)
+
+
+def test_dropped_delays_leave_half_of_dead_letter_to_other_queues(broker, channel, name, dead_letters):
+    queue(channel, name, overflow="drop-head", max_length=5)
+
+    assert send(channel, name, 700, headers=due_in(3600)) == 700
+
+    kept = 500 if broker_version() >= (4, 4) else 0
+    eventually(lambda: dead_letters() >= kept, 20)
+    time.sleep(1)
+    assert dead_letters() == kept
 
 
 def test_the_discarding_queue_drops_messages_with_a_delivery_time(broker, channel, dead_letters):
