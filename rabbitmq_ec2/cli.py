@@ -34,6 +34,7 @@ GROUPS = {
     },
     "Deploy": {
         "preflight": Command("operations.deploy.commands:preflight_", "Find what would make a deployment fail."),
+        "plan": Command("operations.plan.command:plan", "Show what a deployment would do to the running cluster."),
         "deploy": Command("operations.deploy.commands:deploy", "Deploy all stacks and wait until the cluster serves."),
         "destroy": Command("operations.deploy.commands:destroy", "Delete the stacks, or the lab."),
         "cdk": Command("operations.deploy.commands:cdk_command", "Run the CDK CLI for an environment."),

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from rabbitmq_ec2.lab.emulator import efs
-from rabbitmq_ec2.operations.deploy.changes import obstacles
+from rabbitmq_ec2.operations.plan.obstacles import obstacles
 from rabbitmq_ec2.settings.environment import Environment
 from tests.synth.emulated_cluster import bring_archives, without_hosts
 from tests.synth.synthesis import Synthesis, Synthesiser, Template, load, synthesise

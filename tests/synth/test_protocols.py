@@ -7,7 +7,7 @@ from aws_cdk import aws_ec2 as ec2
 
 from rabbitmq_ec2 import RabbitMqCluster
 from rabbitmq_ec2.cluster.protocols import target_group_prefix
-from rabbitmq_ec2.operations.deploy.changes import obstacles
+from rabbitmq_ec2.operations.plan.obstacles import obstacles
 from rabbitmq_ec2.settings.access import Protocols
 from tests.synth.emulated_cluster import deploy
 from tests.synth.synthesis import load, synthesise

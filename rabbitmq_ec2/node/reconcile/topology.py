@@ -65,7 +65,7 @@ class Topology:
         listed, unlisted = listings.bindings(run.broker, set(sources.values()))
         for item in listed:
             if item["source"]:
-                self._found[_binding_key(item["vhost"], item)] = item
+                self._found[binding_key(item["vhost"], item)] = item
                 if item["destination_type"] == "queue":
                     run.listed_routes.add((item["vhost"], item["source"], item["destination"]))
         for exchange in unlisted:
@@ -129,7 +129,7 @@ def _wanted(declared: Declarations) -> Iterator[tuple[Key, Item]]:
         yield from ((Key("vhost-limits", vhost, name), {"value": value}) for name, value in one.limits.items())
         for kind in ("policies", "exchanges", "queues"):
             yield from ((Key(kind, vhost, name), body) for name, body in getattr(one, kind).items())
-        yield from ((_binding_key(vhost, binding), binding) for binding in one.bindings)
+        yield from ((binding_key(vhost, binding), binding) for binding in one.bindings)
 
 
 def _existing(broker: Broker, kind: str) -> Iterator[tuple[Key, Item]]:
@@ -143,7 +143,7 @@ def _existing(broker: Broker, kind: str) -> Iterator[tuple[Key, Item]]:
             yield Key(kind, item["vhost"], item["name"]), item
 
 
-def _binding_key(vhost: str, binding: Item) -> Key:
+def binding_key(vhost: str, binding: Item) -> Key:
     return Key("bindings", vhost, json.dumps([binding[name] for name in _BINDING], sort_keys=True))
 
 

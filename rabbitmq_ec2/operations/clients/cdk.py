@@ -64,12 +64,13 @@ class CdkRun(subprocess.Popen[bytes]):
 
 
 @contextmanager
-def synthesis(environment: Environment, *arguments: str) -> Iterator[Callable[[], Path]]:
+def synthesis(environment: Environment, *arguments: str, folder: str = "") -> Iterator[Callable[[], Path]]:
     """Synthesises the environment's stacks anew, while the block does something else.
 
-    The block gets a call that waits for the folder with them, and raises OperationError if there is none.
+    The block gets a call that waits for the folder with them, and raises OperationError if there is none. `folder`
+    is its name in cdk.out, by default the environment's.
     """
-    assembly = PROJECT / "cdk.out" / environment.name
+    assembly = PROJECT / "cdk.out" / (folder or environment.name)
 
     def synthesised() -> Path:
         if code := cdk.wait():

@@ -1,4 +1,4 @@
-"""The one question before a deployment: may it widen permissions or network access?
+"""Asks before a deployment whether it may widen permissions or network access.
 
 The CDK CLI asks too, but stack by stack, each when its turn comes: the last question comes minutes after the first, and
 a no leaves the earlier stacks deployed. It also creates and protects an empty stack before it asks, which it then

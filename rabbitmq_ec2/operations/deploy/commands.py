@@ -17,6 +17,7 @@ from rabbitmq_ec2.operations.clients.aws import Aws
 from rabbitmq_ec2.operations.clients.cdk import run_cdk
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.environment import find_environment
+from rabbitmq_ec2.operations.deploy.review import FLAG
 from rabbitmq_ec2.operations.deploy.run import deploy as deploy_environment
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.file_system import differences
@@ -39,6 +40,10 @@ def deploy(
     yes: Annotated[
         bool, typer.Option("--yes", help="Do not ask before widening permissions or network access.")
     ] = False,
+    allow_message_loss: Annotated[
+        bool,
+        typer.Option(FLAG, help="Do not ask before deleting messages or removing a route that is in use."),
+    ] = False,
     allow_downgrade_from: Annotated[
         str | None,
         typer.Option(
@@ -46,7 +51,7 @@ def deploy(
         ),
     ] = None,
 ) -> None:
-    """Deploy every stack, then wait until the cluster serves. For a lab environment, start the lab first."""
+    """Show the plan, deploy every stack, and wait until the cluster serves. For a lab, start it first."""
     if allow_downgrade_from is not None and not VERSION.fullmatch(allow_downgrade_from):
         raise OperationError(
             f"--allow-downgrade-from: {allow_downgrade_from!r} is not a version of rabbitmq-ec2",
@@ -59,7 +64,9 @@ def deploy(
     if environment.aws_endpoint and not _listens(environment.aws_endpoint):
         _lab("up", environment.name)
         yes = True  # a new lab has no permissions to widen
-    nodes, changed = deploy_environment(environment, console, approve=yes, downgrade_from=allow_downgrade_from)
+    nodes, changed = deploy_environment(
+        environment, console, approve=yes, allow_loss=allow_message_loss, downgrade_from=allow_downgrade_from
+    )
     shown = summary(Deployment(environment), nodes)
     console.print()
     state = "ready" if changed else "ready; no changes"

@@ -19,9 +19,11 @@ from rabbitmq_ec2.operations.clients.nodes import Node, read_nodes
 from rabbitmq_ec2.operations.clients.retries import poll
 from rabbitmq_ec2.operations.clients.stacks import Stack, abandoned, clear_failed_creations, read_stacks, refuse_blocked
 from rabbitmq_ec2.operations.deploy.approval import require_approval
-from rabbitmq_ec2.operations.deploy.changes import refuse_impossible
+from rabbitmq_ec2.operations.deploy.review import review
 from rabbitmq_ec2.operations.deploy.volumes import require_rebuild_requests
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.plan.obstacles import refuse_impossible
+from rabbitmq_ec2.operations.plan.run import Planner
 from rabbitmq_ec2.operations.preflight.run import SUBJECTS, UPGRADE, preflight
 from rabbitmq_ec2.operations.preflight.screen import demand
 from rabbitmq_ec2.operations.status.screen import node_table
@@ -39,17 +41,23 @@ _CREATING = "CREATE_IN_PROGRESS"
 
 
 def deploy(
-    environment: Environment, console: Console, *, approve: bool, downgrade_from: str | None = None
+    environment: Environment,
+    console: Console,
+    *,
+    approve: bool,
+    allow_loss: bool = False,
+    downgrade_from: str | None = None,
 ) -> tuple[Sequence[Node], bool]:
     """Deploys every stack; the nodes once all are ready, and whether any stack changed. Raises OperationError.
 
     Before anything is done: the first time, nothing may stand in the way (preflight), and later nothing in the way of
     other versions; no stack may be in a state that CloudFormation does not change, and no change be one that it cannot
-    make; what widens permissions or network access must be approved, by `approve` or by a person.
+    make; what widens permissions or network access must be approved, by `approve` or by a person; and so must a loss of
+    messages that the plan expects, by `allow_loss` or by a person.
     """
     context = ["--context", f"{OVERRIDE}={downgrade_from}"] if downgrade_from else []
     with _alone(environment), synthesis(environment, *context) as synthesised:
-        return _deploy(environment, console, synthesised, approve=approve)
+        return _deploy(environment, console, synthesised, approve=approve, allow_loss=allow_loss)
 
 
 @contextmanager
@@ -70,12 +78,13 @@ def _alone(environment: Environment) -> Iterator[None]:
 
 
 def _deploy(
-    environment: Environment, console: Console, synthesised: Callable[[], Path], *, approve: bool
+    environment: Environment, console: Console, synthesised: Callable[[], Path], *, approve: bool, allow_loss: bool
 ) -> tuple[Sequence[Node], bool]:
     aws = Aws(environment)
     _bootstrap(environment, aws, console)
     before = read_stacks(environment, aws)
     is_first = all(stack.is_empty for stack in before.values())
+    planner = Planner(Deployment(environment, aws), may_exist=not is_first)
     with console.status("Running preflight checks"):
         report = preflight(environment, aws, SUBJECTS if is_first else [UPGRADE])
     demand(console, report)
@@ -85,6 +94,7 @@ def _deploy(
         refuse_impossible(environment, aws, assembly)
     if not is_first:
         require_rebuild_requests(Deployment(environment, aws))
+    review(planner, assembly, environment.name, console, approve=approve, allow_loss=allow_loss)
     if not approve:
         require_approval(environment, assembly, console)
     clear_failed_creations(environment, aws, lambda text: console.print(text, markup=False, soft_wrap=True))

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from rabbitmq_ec2.operations.deploy import changes
-from rabbitmq_ec2.operations.deploy.changes import refuse_impossible
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.plan import obstacles
+from rabbitmq_ec2.operations.plan.obstacles import refuse_impossible
 from tests.unit.operations.test_nodes import one_page
 
 ENVIRONMENT: Any = SimpleNamespace(
@@ -84,8 +84,8 @@ def test_stacks_that_never_came_into_being_are_in_nobodys_way(assembly: Path, st
 
 def test_throughput_beyond_the_template_is_thought_of(assembly: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     before, seen = network("10.9.0.0/16"), []
-    monkeypatch.setattr(changes, "refuse_lowering", lambda _, *templates: seen.append(templates))
-    monkeypatch.setattr(changes, "obstacles", lambda *_: [])
+    monkeypatch.setattr(obstacles, "refuse_lowering", lambda _, *templates: seen.append(templates))
+    monkeypatch.setattr(obstacles, "obstacles", lambda *_: [])
     storage: Any = SimpleNamespace(region="eu-west-1", signature="", stack_name=lambda _: "mq-network")
     refuse_impossible(storage, aws({"mq-network": before}), assembly)
     assert seen == [(before, network("10.1.0.0/16"))]

@@ -51,8 +51,8 @@ def test_sigterm_stops_the_cdk_cli(verb, tmp_path, monkeypatch):
 
     for module in (cdk, deploy):
         monkeypatch.setattr(module, "PROJECT", tmp_path)
-    for step in ("_bootstrap", "preflight", "demand", "refuse_impossible", "clear_failed_creations"):
-        monkeypatch.setattr(deploy, step, lambda *_: None)
+    for step in ("_bootstrap", "preflight", "demand", "refuse_impossible", "review", "clear_failed_creations"):
+        monkeypatch.setattr(deploy, step, lambda *_, **__: None)
     monkeypatch.setattr(commands, "_listens", lambda _: True)
     monkeypatch.setattr(cdk, "_command", command)
     monkeypatch.setattr(deploy, "read_stacks", read_stacks)

@@ -13,7 +13,7 @@ from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.load import load_environment
 
-ASKED = ["preflight", "demand", "refuse_blocked", "refuse_impossible", "require_approval"]
+ASKED = ["preflight", "demand", "refuse_blocked", "refuse_impossible", "review", "require_approval"]
 """What only reads, or asks a person."""
 
 
@@ -59,7 +59,7 @@ def test_an_approved_deployment_asks_no_question(done: list[str]) -> None:
 
 @pytest.mark.parametrize("objector", ASKED)
 def test_one_objection_and_nothing_is_changed(objector: str, done: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    def object(*_: Any) -> None:
+    def object(*_: Any, **__: Any) -> None:
         raise OperationError("no", "", ExitCode.REFUSED)
 
     monkeypatch.setattr(deploy, objector, object)

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from rabbitmq_ec2.operations.deploy.throughput import refuse_lowering
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.plan.throughput import refuse_lowering
 
 
 def template(mibps: int | None, **more: Any) -> dict[str, Any]:

@@ -14,8 +14,8 @@ from rabbitmq_ec2.custom_resources.placement_check import STORAGE_PARAMETERS, st
 from rabbitmq_ec2.operations.clients.aws import Aws
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.stacks import all_stacks, read_stacks
-from rabbitmq_ec2.operations.deploy.throughput import refuse_lowering
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.plan.throughput import refuse_lowering
 from rabbitmq_ec2.settings.environment import Environment
 from rabbitmq_ec2.settings.findings import shown
 
@@ -36,11 +36,17 @@ def refuse_impossible(environment: Environment, aws: Aws, assembly: Path) -> Non
     Reads only: the list of stacks, the template of each one that this environment has deployed, and the file system.
     """
     deployed = {
-        name: _document(aws.cloudformation.get_template(StackName=name)["TemplateBody"])
+        name: document(aws.cloudformation.get_template(StackName=name)["TemplateBody"])
         for name, stack in read_stacks(environment, aws).items()
         if stack.is_created
     }
-    wanted = dict(_synthesised(assembly))
+    refuse_change(environment, aws, deployed, dict(_synthesised(assembly)))
+
+
+def refuse_change(
+    environment: Environment, aws: Aws, deployed: Mapping[str, Template], wanted: Mapping[str, Template]
+) -> None:
+    """The same for templates by the names of their stacks."""
     storage = environment.stack_name("storage")
     resources = deployed.get(storage, {}).get("Resources", {}).values()
     published = {one["Properties"]["Name"].rpartition("/")[2] for one in resources if one["Type"] == _PARAMETER}
@@ -88,7 +94,7 @@ def obstacles(deployed: Mapping[str, Template], wanted: Mapping[str, Template], 
 
 
 def _obstacles(before: Template, now: Template, region: str, importers: Mapping[str, str]) -> Iterator[str]:
-    ends = _ends(before["Resources"], now["Resources"], region)
+    ends = ending_resources(before["Resources"], now["Resources"], region)
     for logical_id, end in ends.items():
         if logical_id in now["Resources"]:
             name = name_property(now["Resources"][logical_id]["Type"], region)
@@ -96,8 +102,8 @@ def _obstacles(before: Template, now: Template, region: str, importers: Mapping[
             if new is not None and old == new:
                 yield f"{logical_id} {end}, which is impossible for a resource with a fixed name, {shown(new)}"
     exported, users = _exports(before), dict[str, set[str]]()
-    renewed = {name: _renewed(value, ends) for name, value in _exports(now).items()}
-    for name, importer in exports_in_use(exported, renewed, importers):
+    exported_now = {name: renewed(value, ends) for name, value in _exports(now).items()}
+    for name, importer in exports_in_use(exported, exported_now, importers):
         for logical_id in references(exported[name]):
             users.setdefault(logical_id, set()).add(importer)
     for logical_id, stacks in users.items():
@@ -117,7 +123,7 @@ def _zones(before: Template, now: Template) -> Iterator[str]:
                     break
 
 
-def _ends(before: Template, now: Template, region: str) -> dict[str, str]:
+def ending_resources(before: Template, now: Template, region: str) -> dict[str, str]:
     """Resources that would be deleted or replaced, with the reason; and those that refer to them and cannot change."""
     ends: dict[str, str] = {}
     while more := {
@@ -133,12 +139,10 @@ def _end(before: Template, now: Template | None, ends: Mapping[str, str], region
     if now is None:
         return "would be deleted"
     old, new = before.get("Properties", {}), now.get("Properties", {})
-    renewed = _renewed(new, ends)
+    marked = renewed(new, ends)
     changes = [
-        f"its {name} would change"
-        if renewed.get(name) != new.get(name)
-        else _change(name, old.get(name), new.get(name))
-        for name in dict.fromkeys(path.partition(".")[0] for path in replaced_for(before["Type"], region, old, renewed))
+        f"its {name} would change" if marked.get(name) != new.get(name) else _change(name, old.get(name), new.get(name))
+        for name in dict.fromkeys(path.partition(".")[0] for path in replaced_for(before["Type"], region, old, marked))
     ]
     return f"would be replaced ({'; '.join(changes)})" if changes else None
 
@@ -151,15 +155,15 @@ def _change(name: str, old: Any, new: Any) -> str:
     return "; ".join(_change(f"{name}.{key}", old.get(key), new.get(key)) for key in keys)
 
 
-def _renewed(value: Any, ends: Mapping[str, str]) -> Any:
+def renewed(value: Any, ends: Mapping[str, str]) -> Any:
     """`value`, so changed that it differs from before wherever it refers to one of the resources that end."""
     if isinstance(value, list):
-        return [_renewed(item, ends) for item in value]
+        return [renewed(item, ends) for item in value]
     if not isinstance(value, Mapping):
         return value
     if value.keys() & {"Ref", "Fn::GetAtt", "Fn::Sub"} and ends.keys() & set(references(value)):
         return {"another": value}
-    return {key: _renewed(item, ends) for key, item in value.items()}
+    return {key: renewed(item, ends) for key, item in value.items()}
 
 
 def _exports(template: Template) -> dict[str, Any]:
@@ -167,7 +171,7 @@ def _exports(template: Template) -> dict[str, Any]:
     return {output["Export"]["Name"]: output["Value"] for output in outputs if "Export" in output}
 
 
-def _document(body: Any) -> Template:
+def document(body: Any) -> Template:
     """boto3 parses a JSON template into OrderedDicts, which messages would show as such."""
-    document: Template = json.loads(body if isinstance(body, str) else json.dumps(body))
-    return document
+    parsed: Template = json.loads(body if isinstance(body, str) else json.dumps(body))
+    return parsed

@@ -1,0 +1,1 @@
+"""`rabbitmq-ec2 plan`: what a deployment would do to the running cluster."""
