@@ -146,7 +146,7 @@ def test_deploy_turns_off_client_ip_preservation_and_a_client_loses_nothing(oper
     "line",
     [
         *("status", "logs --since 1m", "password", "password --user orders", "authority", "lock show"),
-        *("draft-teams", "capacity --since 1h", "preflight", "image", "cdk diff --method template"),
+        *("draft-teams", "capacity --since 1h", "preflight", "plan", "image", "cdk diff --method template"),
         *("rebalance --yes", "verify", "loadtest --duration 5 --rate 100"),
         *("rotate orders --yes --revoke", "rotate administrator --yes --leaked", "rotate consul-gossip-key --yes"),
     ],

@@ -55,6 +55,7 @@ from rabbitmq_ec2.operations.image import Images
 from rabbitmq_ec2.operations.logs import Search, begin, read
 from rabbitmq_ec2.operations.maintenance.repair import HeldLock, break_lock, order_rebuild
 from rabbitmq_ec2.operations.maintenance.replace import end
+from rabbitmq_ec2.operations.plan import run as planning
 from rabbitmq_ec2.operations.preflight.run import SUBJECTS, preflight
 from rabbitmq_ec2.operations.rotate.run import Rotations
 from rabbitmq_ec2.operations.status.survey import read_alarms
@@ -68,6 +69,7 @@ from tests.synth.emulated_cluster import deploy, granted, spare
 from tests.synth.synthesis import Synthesiser, load
 from tests.unit.lab.emulated_aws import REGION, EmulatedAws
 from tests.unit.lab.vaults import add_point, take_name
+from tests.unit.operations.plan.fake_broker import FakeBroker
 
 Refusals = Callable[[Callable[[Any], object], Any], set[str]]
 
@@ -354,7 +356,7 @@ def operator(aws: EmulatedAws, synthesised: Synthesiser) -> Callable[[str], Depl
         add_point(aws, datetime(year, 1, 1, tzinfo=UTC), ["messages/x.zip"], known.parameter("backup-vault"))
 
     clients = {}
-    for command in (*COMMANDS, "preflight", "image", "deploy"):
+    for command in (*COMMANDS, "preflight", "image", "plan", "deploy"):
         clients[command] = operators_aws.Aws(environment)
         clients[command]._session = Session(*assume_role(known, command, role_name(command)), region_name=REGION)
     return lambda command: Deployment(environment, clients[command])
@@ -389,6 +391,19 @@ def test_the_rows_of_preflight_have_every_call_in_its_source():
 
 def test_image_can_find_the_newest_with_its_rows(operator, refusals):
     assert refusals(lambda images: images.newest("arm64"), Images(operator("image").aws)) == set()
+
+
+def test_a_plan_reads_all_that_it_needs_with_its_rows(operator, synthesised, refusals, monkeypatch):
+    def requests_to(deployment):
+        deployment.credentials("administrator")
+        return FakeBroker().request
+
+    monkeypatch.setattr(planning, "requests_to", requests_to)
+    monkeypatch.setattr(planning, "ROUTE_SECONDS", 60)
+    plans, assembly = [], synthesised("local").directory
+
+    assert refusals(lambda it: plans.append(planning.Planner(it).plan(assembly)), operator("plan")) == set()
+    assert [(plan.has_seen_broker, plan.stacks, plan.unseen) for plan in plans] == [(True, [], [])]
 
 
 def test_deploy_needs_list_stacks_to_describe_all_stacks(operator, refusals):
