@@ -11,7 +11,11 @@
 
 -spec is_wanted(mc:state(), inspect_messages:request()) -> boolean().
 is_wanted(_, #{id := null}) -> true;
-is_wanted(Msg, #{id := Id}) -> lists:member(canonical(Id), lists:map(fun canonical/1, identifiers(Msg))).
+is_wanted(Msg, #{id := Id}) -> lists:member(canonical(Id), lists:flatmap(fun forms/1, identifiers(Msg))).
+
+%% A long ID is also found as a response shows it.
+forms(Id) when byte_size(Id) > ?NAME -> [Id, short(Id)];
+forms(Id) -> [canonical(Id)].
 
 %% RabbitMQ gives AMQP 0-9-1 and MQTT consumers a UUID as a URN, and client libraries differ in its case.
 canonical(<<"urn:uuid:", Uuid:36/binary>>) -> canonical(Uuid);
@@ -35,14 +39,16 @@ identifier(Property, Msg) ->
     end.
 
 %% `Message` in rabbitmq_ec2/operations/messages/answer.py describes the fields. Their size is bounded.
--spec describe(rabbit_amqqueue:name(), inspect_state:state(), non_neg_integer(), mc:state(), inspect_messages:request()) -> map().
-describe(#resource{virtual_host = VHost, name = Name} = QName, State, Until, Msg, #{bodies := WithBody}) ->
+-spec describe(amqqueue:amqqueue(), inspect_state:state(), non_neg_integer(), mc:state(), inspect_messages:request()) -> map().
+describe(Q, State, Until, Msg, #{bodies := WithBody}) ->
+    #resource{virtual_host = VHost, name = Name} = QName = amqqueue:get_name(Q),
     [MessageId, CorrelationId] = identifiers(Msg),
     {From, Reason} = dead_letters_message:origin(Msg),
 
     Timing = case delayed_exchange_broker:is_delay_queue(QName) of
                  true -> #{state => delayed, due => delayed_exchange_broker:due(Msg)};
                  false when State =:= delayed -> #{state => delayed, due => Until};
+                 false when State =:= ready, Until > 0 -> #{state => ready, due => null, expiry => expiry(Q, Until)};
                  false -> #{state => State, due => null}
              end,
 
@@ -53,6 +59,14 @@ describe(#resource{virtual_host = VHost, name = Name} = QName, State, Until, Msg
                     routing_keys => [short(Key) || Key <- lists:sublist(mc:routing_keys(Msg), ?KEYS)],
                     source_queue => short(From), reason => short(Reason)},
     maps:merge(Facts, content(Msg, WithBody)).
+
+%% An expired message stays among the ready ones until it is the first. This node's clock decides, not the client's.
+expiry(Q, Time) ->
+    Exchange = case rabbit_queue_type_util:args_policy_lookup(<<"dead-letter-exchange">>, fun(_Policy, Own) -> Own end, Q) of
+                   <<Name/binary>> -> short(Name);
+                   _ -> null
+               end,
+    #{time => Time, has_passed => Time =< os:system_time(millisecond), exchange => Exchange}.
 
 content(Msg, WithBody) ->
     try dead_letters_message:preview(Msg, case WithBody of true -> ?BODY; false -> 0 end) of

@@ -47,9 +47,14 @@ run(Queues, #{user := User} = Request) ->
 count(Queues, Start) ->
     {Quorum, Others} = lists:partition(fun(Q) -> amqqueue:get_type(Q) =:= rabbit_quorum_queue end, Queues),
     Nodes = metrics(Quorum, Start + ?CONFIRMING_ONE),
-    Answers = summaries([{Q, log_end(Q, Nodes)} || Q <- Quorum], #{}, #{}, Start),
+    Answers = summaries([{Q, log_end(Q, Nodes)} || Q <- Quorum] ++ [{Q, no_log} || Q <- Others], #{}, #{}, Start),
     [{Q, row(Q, maps:get(amqqueue:get_name(Q), Answers, {error, unavailable}))} || Q <- Quorum]
-    ++ [{Q, row(Q, {error, not_quorum})} || Q <- Others].
+    ++ [{Q, other_row(Q, maps:get(amqqueue:get_name(Q), Answers, {error, unavailable}))} || Q <- Others].
+
+%% No other type can be read, but an empty queue hides nothing.
+other_row(Q, {ok, #{counts := #{ready := 0, unacknowledged := 0}}} = Empty) -> row(Q, Empty);
+other_row(Q, {ok, Summary}) -> row(Q, {ok, Summary#{stopped => not_quorum}});
+other_row(Q, {error, _}) -> row(Q, {error, not_quorum}).
 
 %% Ra's counters of each node that answers in time. One call to a node covers all queues, and wakes none.
 metrics(Queues, Deadline) ->
@@ -74,6 +79,11 @@ log_end(Q, Nodes) ->
         false -> unknown
     end.
 
+summary(Q, no_log, Start) ->
+    try
+        {ok, #{counts => depth(amqqueue:get_type(Q), amqqueue:get_pid(Q), left(Start + ?CONFIRMING))}}
+    catch _:_ -> {error, unavailable}
+    end;
 summary(Q, LogEnd, Start) ->
     Patience = min(?CONFIRMING_ONE, left(Start + ?CONFIRMING)),
     try
@@ -82,6 +92,14 @@ summary(Q, LogEnd, Start) ->
         erpc:call(Node, inspect_replica, summary, [Q, LogEnd, Patience])
     catch _:_ -> {error, unavailable}
     end.
+
+%% Not rabbit_amqqueue:info/2, which makes a shared process wait without a limit. A stream is never known to be empty.
+depth(rabbit_classic_queue, Pid, Timeout) ->
+    true = lists:member(node(Pid), [node() | nodes()]),
+    {ok, [{_, Ready}, {_, Delivered}]} = gen_server2:call(Pid, {info, [messages_ready, messages_unacknowledged]}, Timeout),
+    #{ready => Ready, unacknowledged => Delivered};
+depth(rabbit_mqtt_qos0_queue, _, _) -> % it stores nothing
+    #{ready => 0, unacknowledged => 0}.
 
 %% Running has the queue of each process that has not answered. So a stuck queue holds up no other.
 summaries([{Q, LogEnd} | Rest], Running, Answers, Start) when map_size(Running) < ?AT_ONCE ->
@@ -117,7 +135,7 @@ weight(#{bytes := Bytes} = Row) -> Bytes + ?PER_MESSAGE * total(Row).
 
 read_all([], Rows, Look) ->
     {Rows, Look};
-read_all([{0, _, Row} | Rest], Rows, Look) ->
+read_all([{Weight, _, #{stopped := Stopped} = Row} | Rest], Rows, Look) when Weight =:= 0; Stopped =/= null ->
     read_all(Rest, [Row | Rows], Look);
 read_all([{_, Q, Counted} | Rest], Rows, #look{request = Request} = Look0) ->
     {Row, Look} =

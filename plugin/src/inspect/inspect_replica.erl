@@ -116,7 +116,7 @@ examine(Q, State, Batch, Messages, Request) ->
         ByIndex = maps:from_list(Messages),
         true = map_size(ByIndex) =:= length(Batch),
         {lists:sum([delayed_exchange_broker:size(Msg) || {_, Msg} <- Messages]),
-         [inspect_message:describe(amqqueue:get_name(Q), State, Time, Msg, Request)
+         [inspect_message:describe(Q, State, Time, Msg, Request)
           || {Index, Time} <- Batch, Msg <- [map_get(Index, ByIndex)], inspect_message:is_wanted(Msg, Request)]}
     catch _:_ -> exit(unreadable)
     end.

@@ -23,7 +23,8 @@
 
 -type state() :: unacknowledged | held | delayed | ready.
 -type summary() :: #{counts := #{state() => non_neg_integer()}, bytes := non_neg_integer()}.
-%% For each message, a Raft index and the Unix milliseconds until which it is delayed, or 0. Both have 64 bits.
+%% For each message, a Raft index and a time in Unix milliseconds, both of 64 bits. A delayed message is due then, and any
+%% other expires, unless it is 0.
 %% Ready and delayed messages are in the order of their delivery.
 -type entries() :: [{state(), binary()}].
 %% `window` counts through all states. `first` takes so many of each state.
@@ -92,7 +93,7 @@ parts(Queue) ->
     ++ [{ready, element(1, Line), {line, Line, fun(Msg) -> Msg end}} || Line <- Ready].
 
 entries({map, Map, Unwrap}, Skip, Count) ->
-    iterate(fun maps:next/1, maps:iterator(Map), fun(_, Item) -> entry(Unwrap(Item), 0) end, Skip, Count, <<>>);
+    iterate(fun maps:next/1, maps:iterator(Map), fun(_, Item) -> entry(Unwrap(Item)) end, Skip, Count, <<>>);
 entries({tree, Tree}, Skip, Count) ->
     iterate(fun gb_trees:next/1, gb_trees:iterator(Tree), fun([Time | _], Msg) -> entry(Msg, Time) end, Skip, Count, <<>>);
 entries({line, {Size, Rear, Front}, Unwrap}, Skip, Count) ->
@@ -103,7 +104,7 @@ entries({line, {Size, Rear, Front}, Unwrap}, Skip, Count) ->
                0 -> [];
                More -> reversed(lists:nthtail(Size - Skip - Count, Rear), More, [])
            end,
-    << <<(entry(Unwrap(Item), 0))/binary>> || Items <- [Early, Late], Item <- Items >>.
+    << <<(entry(Unwrap(Item)))/binary>> || Items <- [Early, Late], Item <- Items >>.
 
 reversed(_, 0, Items) -> Items;
 reversed([Item | Rest], Count, Items) -> reversed(Rest, Count - 1, [Item | Items]).
@@ -116,6 +117,10 @@ iterate(Next, Iterator, Encode, Skip, Count, Entries) ->
         0 -> iterate(Next, Rest, Encode, 0, Count - 1, <<Entries/binary, (Encode(Key, Value))/binary>>);
         _ -> iterate(Next, Rest, Encode, Skip - 1, Count, Entries)
     end.
+
+entry([_Index | [_Size | Expiry]] = Msg) -> entry(Msg, Expiry);
+entry([_Index | #{expiry := Expiry}] = Msg) -> entry(Msg, Expiry);
+entry(Msg) -> entry(Msg, 0).
 
 entry([Index | _Header], Time) -> <<Index:64, Time:64>>;
 entry(Packed, Time) -> <<(Packed band (1 bsl ?INDEX_BITS - 1)):64, Time:64>>.

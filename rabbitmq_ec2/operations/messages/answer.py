@@ -22,9 +22,13 @@ class Message:
     vhost: str
     queue: str
     state: str
-    """`ready`, `unacknowledged`, `delayed`, or `held`: a dead letter that no target has confirmed yet."""
+    """`ready`, `expired`, `unacknowledged`, `delayed`, or `held`: a dead letter that no target has confirmed yet."""
     received: datetime | None
     due: datetime | None
+    expires: datetime | None
+    """When the TTL of a ready or expired message ends."""
+    expires_to: str | None
+    """The dead-letter exchange that gets it then, if its queue has one."""
     message_id: str
     correlation_id: str
     exchange: str
@@ -52,7 +56,7 @@ class Queue:
     vhost: str
     name: str
     counts: dict[str, int] = field(default_factory=dict)
-    """Its messages by state. Empty if it could not be counted."""
+    """Its messages by state, with the expired among the ready. Empty if it could not be counted."""
     read: int = 0
     lost: int = 0
     """Messages that were counted and could not be read, usually because they were consumed meanwhile."""
@@ -104,12 +108,15 @@ def _message(item: dict[str, Any], *, bodies: bool) -> Message:
         headers = letter.as_dict()["headers"]
         headers = {name: value for name, value in headers.items() if bodies or name not in CELERY_ARGUMENTS}
 
+    expiry = item.get("expiry", {})
     return Message(
         vhost=item["vhost"],
         queue=item["queue"],
-        state=item["state"],
+        state="expired" if expiry.get("has_passed") else item["state"],
         received=_time(item["received"]),
         due=_time(item["due"]),
+        expires=_time(expiry.get("time")),
+        expires_to=expiry.get("exchange"),
         message_id=item["message_id"],
         correlation_id=item["correlation_id"],
         exchange=item["exchange"],

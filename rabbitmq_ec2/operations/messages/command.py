@@ -12,15 +12,13 @@ from rabbitmq_ec2.operations.clients.login import Login, User, log_in
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.messages import screen
 from rabbitmq_ec2.operations.messages.answer import Answer, answer_of
+from rabbitmq_ec2.operations.messages.identifiers import RAW_BYTES, meanings
 
 MOST = 100
 """Messages of each state in one response, which the broker builds in memory."""
 
-LONGEST_ID = 1000
-"""Characters. The broker limits the size of a request."""
-
-RAW_BYTES = {0xDC00 + byte: 0x10FF00 + byte for byte in range(0x80, 0x100)}
-"""From Python's form of an argument's byte that is not UTF-8 to the plugin's (message_backup_text.erl)."""
+LONGEST_ID = 1020
+"""Characters, as for 255 escaped bytes. The broker limits the size of a request."""
 
 
 @reported
@@ -52,9 +50,9 @@ def messages(
     if name and not vhost:
         raise OperationError("No virtual host was named.", "Pass it first, as in `messages /`.", ExitCode.BAD_INPUT)
 
-    names = {"vhost": vhost, "queue": name, "id": identifier}
-    request = {key: text and text.translate(RAW_BYTES) for key, text in names.items()}
-    answer = _ask(login, request | {"limit": limit, "skip": skip, "bodies": bodies})
+    names = {key: text and text.translate(RAW_BYTES) for key, text in {"vhost": vhost, "queue": name}.items()}
+    request = names | {"id": None, "limit": limit, "skip": skip, "bodies": bodies}
+    answer = _search(login, request, identifier) if identifier else _ask(login, request)
     lines = screen.search(answer, identifier, skip) if identifier else screen.listing(answer)
 
     is_complete = answer.is_complete and not skip
@@ -80,6 +78,18 @@ def _require_valid(vhost: str | None, queue: str | None, exchange: str | None, w
         if applies:
             remedy = "Pass --queue or --exchange to see what is waiting, or --id to find a message."
             raise OperationError(problem, remedy, ExitCode.BAD_INPUT)
+
+
+def _search(login: Login, request: dict[str, Any], identifier: str) -> Answer:
+    """The first answer with a match, or else the one that has covered least."""
+    answers = []
+    for meaning in meanings(identifier):
+        answer = _ask(login, request | {"id": meaning})
+        if answer.messages:
+            return answer
+        answers.append(answer)
+
+    return min(answers, key=lambda answer: (answer.is_complete, sum(queue.read for queue in answer.queues)))
 
 
 def _ask(login: Login, request: dict[str, Any]) -> Answer:

@@ -7,6 +7,7 @@ from messaging.dead_letter import block, origin, route
 from messaging.terminal import printable
 from rabbitmq_ec2.cluster.limits import DELAYED
 from rabbitmq_ec2.operations.messages.answer import Answer, Message, Queue
+from rabbitmq_ec2.operations.messages.identifiers import printed
 
 STOPPED = {
     "time": "the time limit was reached",
@@ -36,6 +37,8 @@ def listing(answer: Answer) -> list[str]:
         lines += ["", *_described(message, _state(message))]
 
     notes = _gaps(answer, "not read")
+    if any(message.state == "expired" for message in answer.messages):
+        notes.insert(0, "RabbitMQ counts an expired message as ready until those ahead of it have left")
     if 0 < len(answer.messages) < queue.total:
         notes.insert(0, f"showing {len(answer.messages)} of {queue.total:,}")
     return [*map(printable, lines), *([""] if notes and lines else []), *map(printable, notes)]
@@ -80,8 +83,8 @@ def _described(message: Message, heading: str) -> list[str]:
         "received": message.received and message.received.isoformat(),
         "dead-lettered": ", ".join(death),
         "routed by": route(message.exchange, message.routing_keys),
-        "message id": message.message_id,
-        "correlation": message.correlation_id,
+        "message id": printed(message.message_id),
+        "correlation": printed(message.correlation_id),
         "headers": "too large or not decodable" if message.headers is None else message.headers,
         "size": _number(message.size, "byte"),
         "body": message.body is not None and repr(message.body),
@@ -94,10 +97,20 @@ def _state(message: Message) -> str:
         return f"delayed until {message.due.isoformat()}"
     if message.state == "held":
         return "held: it is a dead letter that no target queue has confirmed yet"
+    if message.expires and message.state == "expired":
+        return f"expired at {message.expires.isoformat()}: it {_after_expiry(message)} once it is first in line"
     if message.is_dead_letter:
         delivered = " (unacknowledged)" if message.state == "unacknowledged" else ""
         return f"dead letter {origin(message.source_queue, message.reason)}{delivered}"
+    if message.expires:
+        return f"ready until {message.expires.isoformat()}: then it expires, and {_after_expiry(message)}"
     return "ready: waiting for a consumer" if message.state == "ready" else "unacknowledged: a consumer has it"
+
+
+def _after_expiry(message: Message) -> str:
+    if message.expires_to is None:
+        return "is dropped"
+    return f"goes to the exchange {message.expires_to}" if message.expires_to else "goes to the default exchange"
 
 
 def _gaps(answer: Answer, label: str) -> list[str]:

@@ -211,6 +211,57 @@ def test_an_id_is_found_in_each_form_in_which_a_consumer_gets_it(team, channel):
     assert team.run("messages", "--id", "order").exit_code == 1
 
 
+@pytest.mark.parametrize(
+    "name", [b"caf\xe9", b"\x00\xff\x07\x80", b"\xff" * 255, rb"App\xe9", b"\\x41\x1b", "\U0010ffe9é\u200b".encode()]
+)
+def test_an_id_is_found_as_it_is_printed(team, channel, name):
+    channel.queue_declare("jobs", durable=True)
+    send(channel, "jobs", name, b"wanted")
+    send(channel, "jobs", "café", b"other")
+
+    printed = re.search(r"message id +(.+)", team.run("messages", "--queue", "jobs").output)[1]
+
+    assert [one["body"] for one in team.look("--id", printed, "--bodies")["messages"]] == ["wanted"]
+
+
+def test_a_message_that_has_expired_behind_another_is_not_called_ready(team, channel):
+    channel.queue_declare("jobs", durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"})
+    for name, ttl in (("first", None), ("expired", "1"), ("later", str(HOUR))):
+        send(channel, "jobs", name, expiration=ttl)
+
+    expected = [("first", "ready"), ("expired", "expired"), ("later", "ready")]
+    eventually(lambda: team.states("--queue", "jobs") == expected)
+    text = team.run("messages", "--id", "expired").output
+    assert re.search(r"expired at \S+: it goes to the exchange amq.fanout once it is first", text)
+    assert ids(channel.basic_get("jobs", auto_ack=True)[:2] for _ in range(2)) == ["first", "later"]
+
+
+def test_a_message_in_a_wait_queue_shows_when_it_leaves_and_where_to(team, channel):
+    fill(channel, "wait", 2, arguments={"x-message-ttl": HOUR, "x-dead-letter-exchange": "amq.topic"})
+    channel.basic_reject(channel.basic_get("wait")[0].delivery_tag)  # RabbitMQ then stores the expiry in another form
+    await_ready(channel, "wait", 2)
+
+    for name in ("wait-0", "wait-1"):
+        [found] = team.look("--id", name)["messages"]
+        assert datetime.fromisoformat(found["expires"]).timestamp() == pytest.approx(time.time() + 3600, abs=60)
+        text = team.run("messages", "--id", name).output
+        assert f"ready until {found['expires']}: then it expires, and goes to the exchange amq.topic" in text
+
+
+def test_a_classic_queue_makes_a_search_inconclusive_only_while_it_holds_a_message(team, channel):
+    channel.queue_declare("pidbox", exclusive=True)
+    assert team.run("messages", "--id", "ping").exit_code == 1
+    assert "no messages" in team.run("messages", "--queue", "pidbox").output
+
+    send(channel, "pidbox", "ping")
+    assert team.run("messages", "--id", "ping").exit_code == 6
+    tag = channel.basic_get("pidbox")[0].delivery_tag
+    assert "pidbox in " + team.name + " (0 of 1 message read)" in team.run("messages", "--id", "ping").output
+
+    channel.basic_ack(tag)
+    eventually(lambda: team.run("messages", "--id", "ping").exit_code == 1)
+
+
 def test_not_found_says_what_was_searched_and_what_was_not(team, channel):
     fill(channel, "jobs", 3)
     complete = team.run("messages", "--id", "other")
