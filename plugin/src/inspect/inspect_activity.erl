@@ -17,20 +17,26 @@ measure(Names, ListsConnections) ->
     VHosts = maps:from_keys(Names, true),
     Alarms = [#{node => Node, resource => Resource} || {{resource_limit, Resource, Node}, _} <- rabbit_alarm:get_alarms()],
     Opened = connections(VHosts),
+    Channels = channels(VHosts),
 
     Began = erlang:monotonic_time(millisecond),
     Before = maps:merge(message_counters(VHosts), byte_counters(Opened)),
     Questions = ask_states(Opened, Alarms),
-    timer:sleep(?INTERVAL),
+    Owners = #{Channel => Pid || #{pid := Channel, connection := Pid} <- Channels},
+    {New, LastBytes} = inspect_churn:observe(VHosts, Opened, Owners, erlang:monotonic_time(millisecond) + ?INTERVAL),
     Seconds = (erlang:monotonic_time(millisecond) - Began) / 1000,
-    After = maps:merge(message_counters(VHosts), byte_counters(Opened)),
+    StillOpen = case New of [] -> Opened; _ -> connections(VHosts) end,
+    After = maps:merge(LastBytes, maps:merge(message_counters(VHosts), byte_counters(StillOpen))),
     Rates = #{Key => max(0, Count - maps:get(Key, Before, 0)) / Seconds || Key := Count <- After},
 
     lists:foreach(fun(Question) -> exit(Question, kill) end, Questions),
     States = answered_states(#{}),
     Connections = [described(Connection, state(Connection, States, Alarms), Rates) || Connection <- Opened],
     Counts = [{Key, Rate} || {Owner, _} = Key := Rate <- Rates, not is_pid(Owner), Rate > 0]
-        ++ unroutable(VHosts) ++ lists:flatmap(fun connection_counts/1, Connections),
+        ++ unroutable(VHosts) ++ lists:flatmap(fun connection_counts/1, Connections)
+        ++ [{{VHost, channels}, 1} || #{vhost := VHost} <- Channels]
+        ++ [Count || Connection <- New, Count <- new_connection_counts(Connection, Seconds, Rates)]
+        ++ [{{VHost, unmeasured_connections}, 1} || #{vhost := VHost} = Connection <- Opened ++ New, is_missed(Connection, Rates)],
     #{counts => summed(Counts), queues => led_queues(VHosts), alarms => Alarms,
       connections => [Connection || ListsConnections, Connection <- Connections]}.
 
@@ -81,6 +87,18 @@ connections(VHosts) ->
                 node(Pid) =/= node() orelse is_process_alive(Pid)],
     Sockets = sockets(),
     [Connection#{socket => maps:get(ends(Connection), Sockets, none)} || Connection <- Found].
+
+channels(VHosts) ->
+    [maps:from_list(Infos) || {_, Infos} <- ets:tab2list(channel_created), is_map_key(proplists:get_value(vhost, Infos), VHosts)].
+
+new_connection_counts(#{pid := Pid, vhost := VHost}, Seconds, Rates) ->
+    [{{VHost, connect_rate}, 1 / Seconds}, {{VHost, bytes_in_rate}, maps:get({Pid, recv_oct}, Rates, 0)},
+     {{VHost, bytes_out_rate}, maps:get({Pid, send_oct}, Rates, 0)}].
+
+%% Whether it had a socket, which closed before its bytes were read.
+is_missed(#{pid := Pid, socket := Socket}, Rates) -> is_port(Socket) andalso not is_map_key({Pid, recv_oct}, Rates);
+is_missed(#{pid := Pid, peer_port := Port}, Rates) -> is_integer(Port) andalso not is_map_key({Pid, recv_oct}, Rates);
+is_missed(_, _) -> false.
 
 ends(Connection) -> [maps:get(Key, Connection, unknown) || Key <- [peer_host, peer_port, port]].
 

@@ -13,7 +13,8 @@
 %% PROBE_VHOST, rabbitmq_ec2/cluster/limits.py
 -define(PROBE_VHOST, <<"rabbitmq-ec2-probe">>).
 -define(TEAM_COUNTS, [publish_rate, deliver_rate, bytes_in_rate, bytes_out_rate, connections, blocked_connections,
-                      uncounted_connections, unroutable_returned, unroutable_dropped]).
+                      uncounted_connections, unroutable_returned, unroutable_dropped, channels, connect_rate,
+                      unmeasured_connections]).
 -define(UNSEEN, #{ready => null, unacknowledged => null, messages => null, consumers => null, bytes => null, memory => null}).
 
 -spec dispatcher() -> [{string(), module(), []}].
@@ -106,6 +107,7 @@ team(VHost, Queues, Counts, HasDetails) ->
     Totals = #{vhost => Name, owner => owner(vhost:get_description(VHost)), queue_count => length(Queues),
                unseen_queues => length([Queue || #{messages := null} = Queue <- Queues]),
                messages => total(messages, Backlog), bytes => total(bytes, Backlog), memory => total(memory, Queues),
+               consumers => total(consumers, Queues),
                is_over_budget => vhost_budget:is_over(Name), queues => [Queue || HasDetails, Queue <- Queues]},
     maps:merge(Totals, counted(Name, ?TEAM_COUNTS, Counts)).
 

@@ -20,6 +20,9 @@ LOAD_FLOORS = {
     "bytes": 100 * 1024**2,
     "memory": 256 * 1024**2,
     "connections": 1000,
+    "connect_rate": 20,
+    "channels": 2000,
+    "consumers": 2000,
 }
 """A team's share is of the cluster's total or of this, so that all of next to nothing does not rank first."""
 
@@ -27,6 +30,12 @@ IDLE_BYTES_PER_SECOND = 1024
 """Heartbeats stay below this."""
 IDLE_SHARE = 0.25
 """A team without traffic or messages is still shown if its connections or queues take this much."""
+
+LEAKABLE = ("connections", "channels", "consumers")
+"""Of these, IDLE_SHARE of the floor is enough, however many the other teams have."""
+
+_UNKNOWN_TO_0_13 = dict.fromkeys(("connect_rate", "channels", "consumers", "unmeasured_connections"), 0)
+"""A node of that release can answer during an upgrade."""
 
 ATTEMPTS = 3
 """One for each node, to which the load balancer sends requests in turn."""
@@ -57,8 +66,9 @@ class Activity:
     @classmethod
     def of(cls, answer: Mapping[str, Any]) -> Self:
         """Ranks the plugin's answer, so that what needs attention comes first."""
-        totals = {key: max(floor, sum(team[key] for team in answer["teams"])) for key, floor in LOAD_FLOORS.items()}
-        teams = [_ranked(team, totals) for team in answer["teams"]]
+        measured = [_UNKNOWN_TO_0_13 | team for team in answer["teams"]]
+        totals = {key: max(floor, sum(team[key] for team in measured)) for key, floor in LOAD_FLOORS.items()}
+        teams = [_ranked(team, totals) for team in measured]
         teams.sort(key=lambda team: (team["is_idle"], -team["share"], team["vhost"]))
 
         connections = [_rounded(one) | {"node": _host(one["node"])} for one in answer["connections"]]
@@ -103,6 +113,9 @@ class Activity:
         if count := sum(team["uncounted_connections"] for team in self.teams):
             connections = f"{counted(count, 'connection')} with AMQP 1.0, MQTT or the stream protocol"
             found.append(f"the message rates and unroutable counts leave out {connections}; the byte rates do not")
+
+        if count := sum(team["unmeasured_connections"] for team in self.teams):
+            found.append(f"byte rates with +? leave out {counted(count, 'connection')} that closed too soon to be read")
         return found
 
     @property
@@ -162,8 +175,9 @@ def _ranked(team: Item, totals: Mapping[str, float]) -> Item:
     share, load = max((team[key] / total, key) for key, total in totals.items())
 
     has_traffic = team["bytes_in_rate"] + team["bytes_out_rate"] > IDLE_BYTES_PER_SECOND
-    has_work = any(team[key] for key in ("publish_rate", "deliver_rate", "messages", "blocked_connections"))
-    is_idle = not (has_traffic or has_work or team["unseen_queues"] or share >= IDLE_SHARE)
+    has_work = any(team[key] for key in ("publish_rate", "deliver_rate", "connect_rate", "messages"))
+    holds_much = share >= IDLE_SHARE or any(team[key] >= IDLE_SHARE * LOAD_FLOORS[key] for key in LEAKABLE)
+    is_idle = not (has_traffic or has_work or holds_much or team["blocked_connections"] or team["unseen_queues"])
 
     queues = sorted(map(_rounded, team["queues"]), key=_queue_rank)
     return _rounded(team) | {"share": round(share, 3), "share_of": load, "is_idle": is_idle, "queues": queues}

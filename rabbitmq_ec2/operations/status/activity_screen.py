@@ -53,6 +53,8 @@ def vhost_screen(activity: Activity) -> Iterator[RenderableType]:
     connections = f"{counted(team['connections'], 'connection')}, {team['blocked_connections']:,} blocked"
     yield Text(f"{team['vhost']}{owner}: {counted(team['queue_count'], 'queue')}, {connections}", style="bold")
     yield Text(f"Messages a second: {team['publish_rate']:,.0f} published, {team['deliver_rate']:,.0f} delivered")
+    held = f"{counted(team['channels'], 'channel')}, {counted(team['consumers'], 'consumer')}"
+    yield Text(f"Clients: {held}, {team['connect_rate']:,.0f} new connections a second")
     unroutable = f"{team['unroutable_dropped']:,} dropped, {team['unroutable_returned']:,} returned to their publishers"
     yield Text(f"Unroutable since the nodes started: {unroutable}")
 
@@ -81,18 +83,22 @@ def _findings(activity: Activity) -> list[Text]:
 
 def _teams_table(teams: Sequence[Item]) -> Table:
     rates = ("Publish\n/s", "Deliver\n/s", "In\nKiB/s", "Out\nKiB/s")
-    table = _table(("Virtual host", "Owner"), (*rates, "Backlog", "Backlog\nMiB", "Memory\nMiB", "Clients", "Blocked"))
+    clients = ("Clients", "Blocked", "New\n/s", "Channels", "Consumers")
+    table = _table(("Virtual host", "Owner"), (*rates, "Backlog", "Backlog\nMiB", "Memory\nMiB", *clients))
     for team in teams:
         table.add_row(
             Text(team["vhost"]),
             Text(team["owner"] or "-"),
             *_rates(team),
-            *_byte_rates(team),
+            *(rate + ("+?" if team["unmeasured_connections"] else "") for rate in _byte_rates(team)),
             _number(team["messages"]) + ("+?" if team["unseen_queues"] else ""),
             _number(team["bytes"], MIB),
             _number(team["memory"], MIB),
             _number(team["connections"]),
             _number(team["blocked_connections"]),
+            _number(team["connect_rate"]),
+            _number(team["channels"]),
+            _number(team["consumers"]),
         )
     return table
 

@@ -25,6 +25,7 @@ CLUSTER = 13
 PORTS = {
     name: base + plain.PORTS * CLUSTER + 1 for name, base in {"stream": 15640, "mqtt": 15650, "stomp": 15660}.items()
 }
+PROMETHEUS_PORT = 15670 + plain.PORTS * CLUSTER + 1
 LARGE = "x" * 400_000  # three fill a queue
 DELAYED = "amq.delayed.later"
 BAD_LOGIN, FAILURE, QUOTA_EXCEEDED = 4, 0x80, 0x97  # MQTT
@@ -61,8 +62,10 @@ SOME_CHANNELS = """
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     listeners = "".join(f"{name}.listeners.tcp.1 = 127.0.0.1:{port}\n" for name, port in PORTS.items())
+    listeners += f"prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {PROMETHEUS_PORT}\n"
     configuration = plain.CONFIGURATION + listeners + (PROJECT / "userdata/rabbitmq/mqtt.conf").read_text()
-    image, plugins = plain.broker_image(), [NAME, *(one.plugin for one in protocols.OPTIONAL)]
+    image = plain.broker_image()
+    plugins = [NAME, "rabbitmq_prometheus", "rabbitmq_shovel", *(one.plugin for one in protocols.OPTIONAL)]
     with (
         mock.patch.object(plain, "CONFIGURATION", configuration),
         plain.plain_brokers(image, tmp_path_factory.mktemp("broker"), 1, plugins=plugins, cluster=CLUSTER) as found,

@@ -1,6 +1,7 @@
 """`status --teams`, `status --vhost` and the logins of docs/inspect.md, on a real broker with every protocol."""
 
 import json
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -9,7 +10,9 @@ from types import SimpleNamespace
 
 import pika
 import pytest
+import requests
 import typer
+import yaml
 from typer.testing import CliRunner
 
 from rabbitmq_ec2.cluster import loopback
@@ -25,11 +28,12 @@ from rabbitmq_ec2.operations.status import commands
 from rabbitmq_ec2.operations.verify.sandbox import CheckError
 from rabbitmq_ec2.settings import teams
 from rabbitmq_ec2.settings.live_settings import _user
+from tests.lab.deployed import PROJECT
 from tests.lab.queues.test_queue_semantics import eventually, management
 from tests.lab.support.brokers import AMQP, API, quoted
 from tests.lab.support.wire_clients import Mqtt, Stomp, Stream
 from tests.lab.teams import test_protocol_limits
-from tests.lab.teams.test_protocol_limits import PORTS
+from tests.lab.teams.test_protocol_limits import PORTS, PROMETHEUS_PORT
 
 pytestmark = test_protocol_limits.pytestmark
 
@@ -159,6 +163,17 @@ def test_a_team_sees_its_queues_connections_and_unroutable_messages(broker):
     assert (text.exit_code, "web\\x1b[2J" in text.stdout, "\x1b" in text.stdout) == (0, True, False)
 
 
+def test_the_manuals_prometheus_job_gets_each_queue_by_its_virtual_host_and_name(broker):
+    example = re.search(r"```yaml\n(scrape_configs:.*?)```", (PROJECT / "docs/configuration.md").read_text(), re.DOTALL)
+    job = yaml.safe_load(example[1])["scrape_configs"][-1]
+
+    def has(metric, value=r"\d+"):
+        text = requests.get(f"http://127.0.0.1:{PROMETHEUS_PORT}{job['metrics_path']}", job["params"], timeout=10).text
+        return re.search(rf'^rabbitmq_detailed_{metric}{{vhost="shop",queue="due"}} {value}$', text, re.MULTILINE)
+
+    eventually(lambda: has("queue_messages", 3) and has("queue_consumers"))
+
+
 def test_the_busy_team_ranks_first_and_idle_ones_share_a_line(broker):
     with traffic(broker, "salaries", "shop-hr", "bonuses"):
         first, second, *others = document(broker, "--teams")["teams"]
@@ -172,6 +187,45 @@ def test_the_busy_team_ranks_first_and_idle_ones_share_a_line(broker):
 
     assert [team["is_idle"] for team in others] == [True] * 3
     assert text.splitlines()[-1] == f"3 idle (0 queues, 0 connections, 0 MiB of memory): /, {ODD}, asleep"
+
+
+def test_a_team_that_leaks_channels_and_consumers_is_not_idle(broker):
+    def leaking():
+        return next(team for team in document(broker, "--teams")["teams"] if team["vhost"] == "shop-hr")
+
+    with connect(broker, "salaries", "shop-hr", "leak") as connection:
+        channels = [connection.channel() for _ in range(500)]
+        assert (leaking()["channels"], leaking()["is_idle"]) == (500, False)
+
+        for channel in channels[:3]:
+            channel.basic_consume("bonuses", lambda *_: None)
+        eventually(lambda: leaking()["consumers"] == 3)
+
+
+def test_the_traffic_of_a_client_that_connects_for_each_message_is_counted(broker):
+    is_over = threading.Event()
+
+    def work():
+        while not is_over.is_set():
+            with connect(broker, "salaries", "shop-hr", "php") as connection:
+                connection.channel().basic_publish("amq.direct", "nowhere", b"x" * 100_000)
+
+    def is_counted():
+        team = document(broker, "--user", "salaries")["team"]
+        measured = team["connect_rate"] - team["unmeasured_connections"]
+        print(team)
+        return measured >= 4 and team["bytes_in_rate"] / 100_000 == pytest.approx(measured, rel=0.2, abs=2)
+
+    with ThreadPoolExecutor(1) as pool:
+        working = pool.submit(work)
+        try:
+            eventually(is_counted)
+        finally:
+            is_over.set()
+    working.result()
+
+    broker.api("GET", "whoami")  # any event removes the handlers of past measurements
+    eventually(lambda: "inspect_churn" not in broker.evaluate("gen_event:which_handlers(rabbit_event)."))
 
 
 @pytest.mark.parametrize("user", ["orders", "developer"])
@@ -254,7 +308,8 @@ def test_a_read_only_login_survives_a_rotation_and_an_import(broker):
 
 def test_a_migrated_user_cannot_bring_the_tag_for_another_teams_virtual_host(broker):
     broker.api("PUT", "users/migrated", {"password": "migrated", "tags": ["read-only:shop-hr", "managed:source"]})
-    source = {"users": [broker.api("GET", "users/migrated")], "permissions": [], "topic_permissions": []}
+    users = [user for user in broker.api("GET", "definitions")["users"] if user["name"] == "migrated"]
+    source = {"users": users, "permissions": [], "topic_permissions": []}
     [copy] = topology._users(source)
     broker.api("PUT", copy.path, copy.body)
 

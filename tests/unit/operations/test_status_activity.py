@@ -116,3 +116,21 @@ def test_each_node_gets_one_try():
     with pytest.raises(OperationError, match="reached no node"):
         measure(Login(None, "dev", "shop", request), None)
     assert len(requests) == ATTEMPTS
+
+
+@pytest.mark.parametrize("leak", ["connections", "channels", "consumers"])
+def test_a_leak_is_not_idle_however_much_the_other_teams_hold(leak):
+    activity = Activity.of(
+        answer(team("leak", **{leak: 1500}), team("large", **{leak: 50_000}), team("small", **{leak: 20}))
+    )
+
+    assert {one["vhost"]: one["is_idle"] for one in activity.teams} == {"large": False, "leak": False, "small": True}
+    assert "1,500" in text(teams_screen(activity))
+
+
+def test_the_bytes_of_connections_that_closed_unread_do_not_pass_for_none():
+    activity = Activity.of(answer(team("php", connect_rate=80, unmeasured_connections=80)))
+
+    assert text(teams_screen(activity)).splitlines()[-1].split()[4:6] == ["0+?", "0+?"]
+    assert "leave out 80 connections" in activity.notes[0]
+    assert activity.exit_code == ExitCode.OK
