@@ -1,5 +1,6 @@
 """A deployment that takes a permission away closes the connections that lose it, in every protocol."""
 
+import time
 from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 
@@ -177,3 +178,93 @@ def test_a_removed_user_is_disconnected(broker):
     with consumers(broker, "removed", "billing") as losing:
         deploy(broker)
         eventually(lambda: losing() == ())
+
+
+refuses_a_shovel = pytest.mark.expects_crash(
+    process="rabbit_shovel_dyn_worker_sup", reason=r"\{shutdown,(restart|\{access_refused)", loops=True
+)
+
+
+class Shovel:
+    """It moves a queue of `billing` to one of `shipping` with a declared user's login. Both have the user's name."""
+
+    def __init__(self, broker, user, protocol, address):
+        self._broker, self._user = broker, user
+        for vhost in ("billing", "shipping"):
+            with broker.channel(vhost=vhost) as channel:
+                channel.queue_declare(user, durable=True)
+
+        self._value = {"reconnect-delay": 1}
+        for end, vhost in (("src", "billing"), ("dest", "shipping")):
+            uri = f"amqp://{user}:{user}@{address}/{vhost}"
+            self._value |= {f"{end}-protocol": protocol, f"{end}-uri": uri, f"{end}-queue": user}
+
+    def __enter__(self):
+        self._broker.api("PUT", f"parameters/shovel/shipping/{self._user}", {"value": self._value})
+        self.publish()
+        eventually(lambda: self.depths() == (0, 1))
+        return self
+
+    def __exit__(self, *_):
+        self._broker.api("DELETE", f"parameters/shovel/shipping/{self._user}")
+
+    def publish(self):
+        with self._broker.channel(vhost="billing") as channel:
+            channel.basic_publish("", self._user, b"secret")
+
+    def _declared(self, vhost):
+        with self._broker.channel(vhost=vhost) as channel:
+            return channel.queue_declare(self._user, passive=True).method
+
+    def depths(self):
+        return tuple(self._declared(vhost).message_count for vhost in ("billing", "shipping"))
+
+    def stays_stopped(self):
+        eventually(lambda: self._declared("billing").consumer_count == 0, 10)
+        self.publish()
+        time.sleep(2)  # it tries again each second
+        return self.depths() == (1, 1)
+
+
+@refuses_a_shovel
+@pytest.mark.parametrize(
+    "left",
+    [{"shipping": FULL}, {"billing": FULL}, {"billing": FULL | {"read": "^due$"}, "shipping": FULL}],
+    ids=["source", "destination", "read"],
+)
+def test_a_local_shovel_stops_while_its_user_lacks_the_permission(broker, left, request):
+    user, both = f"local-{request.node.callspec.id}", {"billing": FULL, "shipping": FULL}
+    deploy(broker, **{user: both})
+
+    with Shovel(broker, user, "local", "127.0.0.1") as shovel:
+        deploy(broker, **{user: left})
+        assert shovel.stays_stopped()
+
+        deploy(broker, **{user: both})
+        eventually(lambda: shovel.depths() == (0, 2))
+
+
+@refuses_a_shovel
+@pytest.mark.parametrize("protocol", ["local", "amqp091"])
+def test_a_shovel_without_a_socket_stops_when_its_user_is_deleted_manually(broker, protocol):
+    user = f"deleted-{protocol}"
+    deploy(broker, **{user: {"billing": FULL, "shipping": FULL}})
+
+    with Shovel(broker, user, protocol, "") as shovel:
+        broker.api("DELETE", f"users/{user}")
+        assert shovel.stays_stopped()
+
+
+def test_a_local_shovel_keeps_running_while_its_own_access_stays(broker):
+    both = {"billing": FULL, "shipping": FULL}
+    rows = "[element(1, Row) || Row <- ets:tab2list(consumer_created)]"
+    process = f'[Pid || {{{{resource, _, queue, <<"steady">>}}, Pid, _}} <- {rows}].'
+    deploy(broker, steady=both, neighbor=both)
+
+    with Shovel(broker, "steady", "local", "127.0.0.1"):
+        before = broker.evaluate(process)
+        deploy(broker, steady=both | {"/": FULL})
+        broker.api("PUT", "permissions/billing/steady", FULL)
+        time.sleep(1.5)
+
+        assert broker.evaluate(process) == before != "[]"
