@@ -8,7 +8,7 @@ features() ->
      {[dead_letters_api, dead_letters_access, dead_letters_fanout, dead_letters_hold, dead_letters_message, dead_letters_retry,
        dead_letters_sweep, dead_letters_target],
       "Replayed dead letters have their exchange and routing key only in headers."},
-     {[inspect_activity, inspect_activity_api], "status --teams and status --vhost get no answer from this node."},
+     {[inspect_activity, inspect_activity_api, inspect_churn], "status --teams and status --vhost get no answer from this node."},
      {[inspect_messages_api, inspect_message, inspect_messages, inspect_replica, inspect_slots, inspect_state],
       "`rabbitmq-ec2 messages` cannot show or find messages."},
      {[migration_shovel_drain, migration_shovels],
