@@ -42,7 +42,7 @@ class Flood:
     """`size` and `budget` are bytes. The queue has no consumer."""
 
     size: int = 1024
-    arguments: dict[str, int] = field(default_factory=dict)
+    arguments: dict[str, int | str] = field(default_factory=dict)
     budget: int | None = None
     fault: Fault = lambda *_: nullcontext()
 

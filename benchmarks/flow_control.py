@@ -51,7 +51,9 @@ def frozen_leader(deployment: Deployment, leader: str) -> AbstractContextManager
 
 
 FLOODS = {
-    "flood of a queue limited to 1,000 messages": Flood(arguments={"x-max-length": 1000}),
+    "flood of a queue limited to 1,000 messages": Flood(
+        arguments={"x-max-length": 1000, "x-overflow": "reject-publish"}
+    ),
     "flood of a budget of 16,384 messages": Flood(budget=16 * 1024**2),
     "flood of 1 KiB messages": Flood(),
     "flood on stalled storage": Flood(fault=stalled_storage),

@@ -73,10 +73,9 @@ class Limits:
         def lowest(name: str) -> float:
             return min((each for each in values(name) if isinstance(each, int)), default=math.inf)
 
-        # Such a queue dead-letters its oldest messages, although the cluster's policy says reject-publish.
-        has_own_limit_and_exchange = {"x-max-length-bytes", "x-dead-letter-exchange"} <= arguments.keys()
-        asks_for_nacks = "x-overflow" in arguments or arguments.get("x-dead-letter-strategy") == "at-least-once"
-        drops_head = "drop-head" in values("overflow") or (has_own_limit_and_exchange and not asks_for_nacks)
+        # Such a queue may drop its oldest messages, although the cluster's policy says reject-publish.
+        has_only_a_limit = "x-max-length-bytes" in arguments and "x-overflow" not in arguments
+        drops_head = "drop-head" in values("overflow") or has_only_a_limit
 
         return cls(
             length=lowest("max-length"),

@@ -157,10 +157,8 @@ def test_the_stricter_of_argument_and_policy_counts() -> None:
 @pytest.mark.parametrize(
     ("asked", "overflow"), [({}, "drop-head"), ({"x-overflow": "reject-publish"}, "reject-publish")]
 )
-def test_a_replay_expects_no_nack_from_a_queue_that_dead_letters_its_overflow(
-    asked: dict[str, str], overflow: str
-) -> None:
-    arguments = {"x-max-length-bytes": 100, "x-dead-letter-exchange": "failed", **asked}
+def test_a_replay_expects_no_nack_from_a_queue_with_only_a_limit(asked: dict[str, str], overflow: str) -> None:
+    arguments = {"x-max-length-bytes": 100, **asked}
     assert Limits.of(arguments, {"overflow": "reject-publish"}).overflow == overflow
 
 

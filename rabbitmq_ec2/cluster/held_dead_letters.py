@@ -5,9 +5,8 @@ RabbitMQ clears them when a queue leaves at-least-once dead-lettering (`switch_f
 
 from __future__ import annotations
 
-import re
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import product
 from typing import Any, NamedTuple
 
@@ -15,7 +14,8 @@ from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.errors import Rejected
 from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.cluster.inheritance import inheriting_nodes, with_inherited
-from rabbitmq_ec2.cluster.limits import DISCARD, FILTER, NOT_OF_QUORUM_QUEUES, QUORUM_QUEUES, Policy
+from rabbitmq_ec2.cluster.limits import DISCARD, FILTER, QUORUM_QUEUES, Policy
+from rabbitmq_ec2.cluster.policy_choice import QUORUM, choose, matches_with_re
 
 RUNBOOK = "docs/runbook.md#stuck-dead-letters"
 
@@ -50,8 +50,6 @@ class Held(NamedTuple):
     """How long the oldest has been offered to its target. None if nothing is known to forward them."""
     sent_at: int | None = None
     """If all of them have been sent and only await their confirms: since when the oldest does, in Unix milliseconds."""
-    self_loop: bool | None = None
-    """Whether RabbitMQ holds one because the queue is its own target. None before release 0.8."""
     exchange: str | None = None
     """The dead-letter exchange in effect, also if it is inherited. None before release 0.13."""
     routing_key: str | None = None
@@ -136,56 +134,19 @@ def _exchanges(
 ) -> set[str | None]:
     """Where the queue may dead-letter at least once. None stands for any other strategy.
 
-    An argument overrides a policy, except for `overflow` (`gather_policy_config` in rabbit_quorum_queue.erl).
+    An argument overrides a policy, except for `overflow` (`gather_policy_config` in rabbit_quorum_queue.erl). A regular
+    policy's `drop-head` deletes nothing, because the plugin applies it only once the queue holds no letters.
     """
     own = {key[2:]: value for key, value in (queue.get("arguments") or {}).items() if key.startswith("x-")}
-    regular, operator = (_definitions(queue["name"], policies[kind].values()) for kind in KINDS)
-    may_drop_head = any(_may_dead_letter_overflow(own, policy) for policy in regular)
+    regular, operator = (
+        choose(policies[kind].values(), QUORUM, queue["name"], matches_with_re).definitions for kind in KINDS
+    )
     if inherits and (default := policies["policies"].get(QUORUM_QUEUES)):
         regular = [with_inherited(queue["name"], one, dict(default["definition"])) for one in regular]
 
-    found: set[str | None] = {None} if may_drop_head else set()
+    found: set[str | None] = set()
     for policy in ({**one, **other} for one in regular for other in operator):
         settings, overflow = {**policy, **own}, {**own, **policy}.get("overflow")
         holds = (settings.get("dead-letter-strategy"), overflow) == ("at-least-once", "reject-publish")
         found.add(settings.get("dead-letter-exchange") if holds else None)
     return found
-
-
-def _may_dead_letter_overflow(arguments: Mapping[str, Any], policy: Mapping[str, Any]) -> bool:
-    """Whether the plugin lets a queue drop its head, unless it is older than release 0.13, which no listing shows.
-
-    Compare plugin/src/compatibility/quorum_compat_maxlen.erl.
-    """
-    limits = {**policy, **arguments} if "overflow" in policy else arguments
-    has_limit = "max-length" in limits or "max-length-bytes" in limits
-    has_exchange = arguments.get("dead-letter-exchange") not in (None, FILTER, DISCARD)
-
-    is_of_cluster = policy.get("dead-letter-exchange") in (FILTER, DISCARD)
-    strategy = arguments.get("dead-letter-strategy", None if is_of_cluster else policy.get("dead-letter-strategy"))
-    rejects = "reject-publish" in (arguments.get("overflow"), policy.get("overflow"))
-    return has_limit and has_exchange and strategy != "at-least-once" and not rejects
-
-
-def _definitions(queue: str, policies: Iterable[Policy]) -> list[Mapping[str, Any]]:
-    """Those that may apply to a quorum queue: priorities can be equal, and Python cannot run every PCRE pattern."""
-    found: list[Mapping[str, Any]] = []
-    highest = None
-    for policy in sorted(policies, key=lambda one: -one.get("priority", 0)):
-        definition, priority = dict(policy["definition"]), policy.get("priority", 0)
-        if highest is not None and priority < highest:
-            break
-        applies = policy.get("apply-to", "all") in ("all", "queues", "quorum_queues")
-        if applies and NOT_OF_QUORUM_QUEUES.isdisjoint(definition):
-            matches = _matches(policy["pattern"], queue)
-            found += [] if matches is False else [definition]
-            highest = priority if matches else highest
-    return [*found, {}] if highest is None else found
-
-
-def _matches(pattern: str, queue: str) -> bool | None:
-    """None if that is unknown. Python would misread a POSIX class such as `[[:digit:]]`."""
-    try:
-        return None if "[:" in pattern else bool(re.search(pattern.encode(), queue.encode()))
-    except (re.error, ValueError, OverflowError, RecursionError):
-        return None

@@ -126,7 +126,7 @@ APPLICATIONS = {
     "limited-stream": fanout_with(queue_type="stream", max_length_bytes=50_000_000),
     "max-queues": Application(one_queue_too_many, with_delay("retry"), retries=True, team={"max_queues": 2}),
     "max-clients": Application(team={"max_connections": 1, "max_channels": 1, "max_consumers": 1}),
-    "max-length": Application(lambda channel, v: queue(channel, v + "work", max_length=30)),
+    "max-length": Application(lambda channel, v: queue(channel, v + "work", max_length=30, overflow="reject-publish")),
     "max-bytes": Application(
         publish=lambda channel, number, v: send(channel, number, size=30_000, v=v), team={"max_bytes": "1MiB"}
     ),

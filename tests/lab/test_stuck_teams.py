@@ -57,17 +57,15 @@ def test_each_cause_is_named_and_alarmed_and_its_remedy_delivers_the_messages(la
     assert stopped in deploy(10)
     with operator.channel() as channel:
         channel.confirm_delivery()
-        for name in ("unbound", "unwanted"):
-            channel.exchange_declare(name, "fanout", durable=True)
-            queue(channel, name, dead_letter_exchange=name, message_ttl=0)
-        queue(channel, "cycle", **to("cycle"), message_ttl=0)
+        queue(channel, "target", max_length=50, overflow="reject-publish")
+        send(channel, "target", 60)
+        queue(channel, "source", **to("target"), message_ttl=0)
         declare_loop(channel, "by-policy")
         declare_loop(channel, "by-argument", max_length=10)
-        send(channel, "unwanted", 5)
-        confirmed = {"bound": send(channel, "unbound", 40), "outside": send(channel, "cycle", 5)}
+        confirmed = {"target": send(channel, "source", 40)}
         confirmed |= {name: jam(channel, name) for name in ("by-policy", "by-argument")}
-    with pytest.raises(AssertionError, match=r"dead letters held in queue unbound \(40\)"):
-        deploy(10, own=retry_policy("unbound", "elsewhere"))
+    with pytest.raises(AssertionError, match=r"dead letters held in queue source \(40\)"):
+        deploy(10, own=retry_policy("source", "elsewhere"))
     verified = operator.call(["python", "-m", "rabbitmq_ec2", "verify", "--env", env])
     assert (verified.returncode, stopped in verified.stdout) == (1, True)
 
@@ -75,7 +73,7 @@ def test_each_cause_is_named_and_alarmed_and_its_remedy_delivers_the_messages(la
     status = operator.run("rabbitmq-ec2 status", exits=(1,))
     assert f"degraded: {stopped}" in status
     named = {line.split()[2] for line in status.splitlines() if " in /: " in line and "letters are waiting" in line}
-    assert named == {"unbound", "unwanted", "cycle", "by-policy", "by-policy.wait", "by-argument", "by-argument.wait"}
+    assert named == {"source", "by-policy", "by-policy.wait", "by-argument", "by-argument.wait"}
     assert [text for text in objections(survey(lab.deployment)) if "stuck" in text or "stopped" in text] == []
 
     assert "eisdir" in operator.run('--grep "Unable to"')
@@ -86,16 +84,12 @@ def test_each_cause_is_named_and_alarmed_and_its_remedy_delivers_the_messages(la
     deploy(100)
     operator.run("backup create")
     time.sleep(1)
-    at, again = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}", ("cycle", "by-argument", "by-argument.wait")
-    operator.run("restore --vhost", QUEUE="cycle", TIME=at)
+    at, again = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}", ("by-argument", "by-argument.wait")
+    operator.run("restore --vhost", QUEUE="by-argument", TIME=at)
     with operator.channel() as channel:
-        queue(channel, "bound")
-        channel.queue_bind("bound", "unbound")
-        channel.queue_bind("dead-letter.discard", "unwanted")
+        drain(channel, "target")
         for name in again:
             channel.queue_delete(name)
-        queue(channel, "outside")
-        queue(channel, "cycle", **to("outside"), message_ttl=0)
         declare_loop(channel, "by-argument")
     for name in again:
         operator.run("restore --vhost", extra="--yes", QUEUE=name, TIME=at)

@@ -6,7 +6,7 @@
 
 %% Encoding a table costs the square of its depth, and one AMQP frame can hold 20,000 levels.
 -define(TABLE_DEPTH, 100).
-%% A queue's field for the mark of quorum_compat_maxlen. RabbitMQ's own import and earlier releases ignore it.
+%% A queue's field for the marks of quorum_compat_marks. RabbitMQ's own import and releases before 0.13 ignore it.
 -define(MARK, <<"dead_letters_overflow">>).
 
 %% Returns all definitions as JSON. `findings` names the objects that are left out.
@@ -39,9 +39,9 @@ exchange(#exchange{name = Name, type = Type, durable = Durable, auto_delete = Au
 queue(Q) ->
     Type = case rabbit_registry:lookup_type_name(queue, amqqueue:get_type(Q)) of {ok, Name} -> Name; _ -> unknown end,
     Item = named(amqqueue:get_name(Q), Type, amqqueue:is_durable(Q), amqqueue:is_auto_delete(Q), amqqueue:get_arguments(Q)),
-    case quorum_compat_maxlen:is_marked(Q) of
-        true -> Item#{?MARK => true};
-        false -> Item
+    case quorum_compat_marks:saved(Q) of
+        false -> Item;
+        Marks -> Item#{?MARK => Marks}
     end.
 
 named(#resource{virtual_host = VHost, name = Name}, Type, Durable, AutoDelete, Arguments) ->
@@ -118,7 +118,8 @@ add(<<"exchanges">>, Items, User) -> [add_exchange(Item, User) || Item <- Items]
 add(<<"queues">>, Items, User) -> [add_queue(Item, User) || Item <- Items];
 add(<<"bindings">>, Items, User) -> [add_binding(Item, User) || Item <- Items];
 add(Section, Items, User) ->
-    case rabbit_definitions:apply_defs(#{binary_to_existing_atom(Section) => Items}, User) of
+    Import = fun() -> rabbit_definitions:apply_defs(#{binary_to_existing_atom(Section) => Items}, User) end,
+    case quorum_compat_imports:restoring(Import) of
         ok -> ok;
         {error, Text} -> throw({refused, "~ts", [Text]})
     end.
@@ -135,7 +136,7 @@ add_queue(#{<<"durable">> := Durable, <<"auto_delete">> := AutoDelete} = Item, U
     #resource{virtual_host = VHost} = Name = new_name(queue, Item),
     Arguments = rabbit_amqqueue:augment_declare_args(VHost, Durable, false, AutoDelete, lists:filter(fun is_valid/1, arguments(Item))),
     Declare = fun() -> rabbit_amqqueue:declare(Name, Durable, AutoDelete, Arguments, none, User) end,
-    rabbit_amqqueue:exists(Name) orelse done(safeguard_declarations:restore(is_map_key(?MARK, Item), Declare)).
+    rabbit_amqqueue:exists(Name) orelse done(safeguard_declarations:restore(maps:get(?MARK, Item, false), Declare)).
 
 %% The stream protocol accepts a maximum age without a unit, and negative sizes. A declaration refuses them.
 is_valid({Key, _, Size}) when is_integer(Size), Size < 0 ->

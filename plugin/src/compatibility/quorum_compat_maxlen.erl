@@ -1,91 +1,103 @@
-%% Lets a queue with its own length limit and dead-letter exchange dead-letter its overflow, as on stock RabbitMQ. The
-%% cluster's `reject-publish` would discard what a publisher without confirms sends to it.
+%% Lets a full queue drop its oldest messages if it has asked for that, although the cluster's operator policy says
+%% `reject-publish`. docs/queues.md has the rule. A quorum queue's `x-overflow` is left to quorum_compat_overflow.
 %%
-%% Only a mark in the queue's record is stored, and the guard of args_policy_lookup/3 does the rest. A leader of release
-%% 0.12 ignores the mark and nacks. An operator policy would be removed by that release, or given to a later queue.
+%% No policy is stored: the guard of args_policy_lookup/3 supplies the value. A quorum queue's leader compares its settings
+%% with its own node's lookups every five seconds and writes any difference to the log, so its replicas agree.
 -module(quorum_compat_maxlen).
--export([check/1, mark/1, is_marked/1, overflow/1, exchange/1]).
+-export([check/1, asked/1, overflow/1, declaring/1]).
 
--define(MARK, dead_letters_overflow).
+-import(queue_settings, [argument/2, of_policy/2, has_own_exchange/1]).
+
 -define(LIMITS, [<<"max-length">>, <<"max-length-bytes">>]).
--define(EXCHANGE, <<"dead-letter-exchange">>).
--define(STRATEGY, <<"dead-letter-strategy">>).
-%% FILTER and DISCARD of rabbitmq_ec2/cluster/limits.py, which both discard a queue's overflow.
--define(OF_CLUSTER, [<<"dead-letter.filter">>, <<"dead-letter.discard">>]).
+-define(OVERFLOW, <<"overflow">>).
+-define(DROP_HEAD, <<"drop-head">>).
+%% Milliseconds for the answer of a queue. A policy change waits this long for each one that has none.
+-define(TIMEOUT, 2000).
 
 %% Refuses a new quorum queue that expects refused messages in its dead-letter exchange. AMQP cuts a reply at 255 bytes.
 -spec check(amqqueue:amqqueue()) -> ok | {protocol_error, precondition_failed, string(), list()}.
 check(Q) ->
     IsQuorum = amqqueue:get_type(Q) =:= rabbit_quorum_queue,
-    case IsQuorum andalso argument(<<"overflow">>, Q) =:= <<"reject-publish-dlx">> andalso has_own_exchange(Q) of
+    case IsQuorum andalso argument(?OVERFLOW, Q) =:= <<"reject-publish-dlx">> andalso has_own_exchange(Q) of
         true ->
             {protocol_error, precondition_failed,
-             "a quorum queue cannot do x-overflow reject-publish-dlx; leave it out to dead-letter the oldest messages, "
+             "a quorum queue cannot do x-overflow reject-publish-dlx; leave it out to dead-letter what is not nacked, "
              "or use reject-publish with publisher confirms, or x-queue-type classic: ~ts",
              [rabbit_misc:rs(amqqueue:get_name(Q))]};
         false -> ok
     end.
 
-%% Marks a new queue. One from an earlier release has no mark, and keeps its nacks.
--spec mark(amqqueue:amqqueue()) -> amqqueue:amqqueue().
-mark(Q) ->
-    case lists:member(amqqueue:get_type(Q), [rabbit_quorum_queue, rabbit_classic_queue]) of
-        true -> amqqueue:set_options(Q, (amqqueue:get_options(Q))#{?MARK => true});
-        false -> Q
-    end.
-
--spec is_marked(amqqueue:amqqueue()) -> boolean().
-is_marked(Q) -> is_map_key(?MARK, amqqueue:get_options(Q)).
-
-%% The value that replaces `overflow` in the cluster's operator policy, in a list of at most one.
--spec overflow(amqqueue:amqqueue()) -> [binary()].
-overflow(Q) ->
-    Applies = is_marked(Q) andalso has_own_exchange(Q) andalso has_own_limit(Q) andalso not asks_for_nacks(Q),
-
-    case Applies andalso plugin_parts:runs(?MODULE) of
-        true -> [on_stock(amqqueue:get_type(Q), of_policy(<<"overflow">>, Q))];
+%% The value that is to replace `overflow` in the cluster's operator policy, in a list of at most one.
+-spec asked(amqqueue:amqqueue()) -> [binary()].
+asked(Q) ->
+    case plugin_parts:runs(?MODULE) of
+        true -> asked(amqqueue:get_type(Q), quorum_compat_marks:origin(Q), Q);
         false -> []
     end.
 
-on_stock(rabbit_classic_queue, <<"reject-publish-dlx">> = Overflow) -> Overflow;
-on_stock(_, _) -> <<"drop-head">>.
+asked(rabbit_quorum_queue, none, _) ->
+    [];
+asked(rabbit_quorum_queue, Origin, Q) ->
+    [?DROP_HEAD || keeps_newest(Origin, Q)];
+asked(rabbit_classic_queue, Origin, Q) ->
+    case {keeps_newest(Origin, Q), may_dead_letter_overflow(Q) andalso not asks_for_nacks(Q), of_policy(?OVERFLOW, Q)} of
+        {false, false, _} -> [];
+        {_, _, <<"reject-publish-dlx">> = Overflow} -> [Overflow];
+        _ -> [?DROP_HEAD]
+    end;
+asked(_, _, _) ->
+    [].
 
-has_own_limit(Q) ->
-    Limits = [argument(Key, Q) || Key <- ?LIMITS] ++ [of_policy(Key, Q) || counts_policy(Q), Key <- ?LIMITS],
-    lists:any(fun is_integer/1, Limits).
-
-%% A team's general limit alone must not end the at-least-once dead-lettering of a retry queue. A classic queue has none.
-counts_policy(Q) ->
-    IsClassic = amqqueue:get_type(Q) =:= rabbit_classic_queue,
-    IsClassic orelse is_own(of_policy(?EXCHANGE, Q)) orelse of_policy(<<"overflow">>, Q) =/= undefined.
-
-has_own_exchange(Q) -> is_own(exchange(Q)).
-
-%% The dead-letter exchange in the queue's arguments or regular policy.
--spec exchange(amqqueue:amqqueue()) -> term().
-exchange(Q) -> setting(?EXCHANGE, Q).
-
-is_own(Exchange) -> is_binary(Exchange) andalso not lists:member(Exchange, ?OF_CLUSTER).
-
-%% At-least-once dead-lettering needs `reject-publish`. The strategy that comes with the cluster's exchange is no request.
-asks_for_nacks(Q) ->
-    Strategy = case lists:member(of_policy(?EXCHANGE, Q), ?OF_CLUSTER) of
-                   true -> argument(?STRATEGY, Q);
-                   false -> setting(?STRATEGY, Q)
-               end,
-    Overflows = [argument(<<"overflow">>, Q), of_policy(<<"overflow">>, Q)],
-    Strategy =:= <<"at-least-once">> orelse lists:member(<<"reject-publish">>, Overflows).
-
-setting(Key, Q) ->
-    case argument(Key, Q) of
-        undefined -> of_policy(Key, Q);
-        Value -> Value
+keeps_newest(Origin, Q) ->
+    case {of_policy(?OVERFLOW, Q), argument(?OVERFLOW, Q), Origin} of
+        {?DROP_HEAD, _, _} -> true;
+        {undefined, undefined, declared} -> has_limit_argument(Q) andalso not has_own_exchange(Q);
+        _ -> false
     end.
 
-argument(Key, Q) ->
-    case rabbit_misc:table_lookup(amqqueue:get_arguments(Q), <<"x-", Key/binary>>) of
-        {_, Value} -> Value;
-        undefined -> undefined
+has_limit_argument(Q) -> queue_settings:own_limits(amqqueue:set_policy(Q, undefined)) =/= #{}.
+
+may_dead_letter_overflow(Q) ->
+    HasLimit = lists:any(fun(Key) -> is_integer(queue_settings:own(Key, Q)) end, ?LIMITS),
+    HasLimit andalso quorum_compat_marks:has_mark_of_0_13(Q) andalso has_own_exchange(Q).
+
+asks_for_nacks(Q) -> queue_settings:asks_for(<<"reject-publish">>, Q).
+
+%% As asked/1, but the value that applies now. It may ask the queue.
+-spec overflow(amqqueue:amqqueue()) -> [binary()].
+overflow(Q) ->
+    case {amqqueue:get_type(Q), asked(Q)} of
+        {rabbit_quorum_queue, []} -> [?DROP_HEAD || is_switched_by_0_13(Q)];
+        {rabbit_quorum_queue, Asked} -> [Overflow || get(?MODULE) =:= true orelse loses_no_letters(Q), Overflow <- Asked];
+        {_, Asked} -> Asked
     end.
 
-of_policy(Key, Q) -> rabbit_policy:get(Key, amqqueue:set_operator_policy(Q, undefined)).
+%% Runs Declare() for a new quorum queue, which cannot be asked yet.
+-spec declaring(fun(() -> Result)) -> Result.
+declaring(Declare) ->
+    put(?MODULE, true),
+    try Declare() after erase(?MODULE) end.
+
+%% Such a queue stays as it is until it is adopted. A leader of 0.13 would switch it back, and delete what it then holds.
+is_switched_by_0_13(Q) ->
+    maybe
+        true ?= may_dead_letter_overflow(Q) andalso not asks_for_nacks(Q) andalso plugin_parts:runs(?MODULE),
+        {ok, _, #{config := #{overflow_strategy := drop_head}}} ?= overview(Q),
+        true
+    else
+        _ -> false
+    end.
+
+%% Drop-head ends at-least-once dead-lettering, which deletes the letters that have not been sent.
+loses_no_letters(Q) ->
+    case overview(Q) of
+        {ok, _, Overview} -> safeguard_inheritance:has_sent_all(quorum_compat_queue:leader(Q), Overview);
+        _ -> held_none_at_last_tick(Q)
+    end.
+
+%% A leader that is only slow must not start to refuse. It updates its statistics just before it compares its settings.
+held_none_at_last_tick(Q) ->
+    Statistics = ets:lookup_element(queue_metrics, amqqueue:get_name(Q), 2, []),
+    element(2, quorum_compat_queue:leader(Q)) =:= node() andalso proplists:get_value(messages_dlx, Statistics) =:= 0.
+
+overview(Q) -> quorum_compat_queue:ask(quorum_compat_queue:leader(Q), overview, [], ?TIMEOUT).

@@ -3,8 +3,8 @@
 %% queue gets an exemption: a copy of the cluster's policy with its own value.
 -module(quorum_compat_overflow).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([prepare/2, prepare/1, as_asked/2, asks_for_drop_head/1, dead_letters_overflow/1, cap/1]).
--export([remember_limits/0, reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
+-export([prepare/2, prepare/1, as_asked/2, asks_for_drop_head/1, has_own_overflow/1, cap/1]).
+-export([reconcile/1, reconcile_queue/1, pattern/1, filter_log/2]).
 
 -record(kind, {type, prefix, default, apply_to}).
 -define(DROP_HEAD, #kind{type = rabbit_quorum_queue, prefix = <<"drop-head:">>, default = <<"quorum-queues">>,
@@ -45,19 +45,7 @@ prepare_new(_, _) -> unchanged.
 %% The queue with the operator policy under which RabbitMQ is to look up `overflow` or a length limit. Nothing is stored.
 -spec as_asked(binary(), amqqueue:amqqueue()) -> amqqueue:amqqueue().
 as_asked(<<"overflow">>, Q) -> with_own_overflow(without_stale_exemption(Q));
-as_asked(_, Q) -> without_imported_limits(without_stale_exemption(Q)).
-
-without_imported_limits(Q) ->
-    Policy = amqqueue:get_operator_policy(Q),
-    case is_list(Policy) andalso quorum_compat_imports:is_imported(Policy) of
-        true -> with_definition(Q, field(definition, Policy));
-        false -> Q
-    end.
-
--spec remember_limits() -> ok.
-remember_limits() ->
-    IsOfCluster = fun(P) -> is_for_queues(P) orelse field(name, P) =:= ?STREAM#kind.default orelse exempted(?DROP_HEAD, P) =/= [] end,
-    quorum_compat_imports:remember(lists:filter(IsOfCluster, rabbit_policy:list_op())).
+as_asked(_, Q) -> without_stale_exemption(Q).
 
 %% An import can bring back the exemption of an earlier queue, and RabbitMQ applies it before any sweep could remove it.
 %% A drop-head queue's is not derived again, because its leader asks every five seconds.
@@ -78,20 +66,22 @@ without_stale_exemption(Q) ->
 
 %% An administrator's operator policy for the queue takes precedence.
 with_own_overflow(Q) ->
-    maybe
-        [Overflow] ?= quorum_compat_maxlen:overflow(Q),
-        [_ | _] = Policy ?= amqqueue:get_operator_policy(Q),
-        true ?= is_for_queues(Policy),
-        with_definition(Q, lists:keystore(<<"overflow">>, 1, field(definition, Policy), {<<"overflow">>, Overflow}))
-    else
+    case has_clusters_policy(Q) andalso quorum_compat_maxlen:overflow(Q) of
+        [Overflow] ->
+            Definition = field(definition, amqqueue:get_operator_policy(Q)),
+            with_definition(Q, lists:keystore(<<"overflow">>, 1, Definition, {<<"overflow">>, Overflow}));
         _ -> Q
     end.
 
-is_for_queues(Policy) -> field(name, Policy) =:= <<"classic-queues">> orelse is_default(field(name, Policy), ?DROP_HEAD#kind.default).
+has_clusters_policy(Q) ->
+    case amqqueue:get_operator_policy(Q) of
+        [_ | _] = Policy -> field(name, Policy) =:= <<"classic-queues">> orelse is_default(field(name, Policy), ?DROP_HEAD#kind.default);
+        _ -> false
+    end.
 
-%% Whether quorum_compat_maxlen decides the queue's overflow.
--spec dead_letters_overflow(amqqueue:amqqueue()) -> boolean().
-dead_letters_overflow(Q) -> with_own_overflow(Q) =/= Q.
+%% Whether quorum_compat_maxlen decides the queue's overflow, or will once the queue holds no dead letters.
+-spec has_own_overflow(amqqueue:amqqueue()) -> boolean().
+has_own_overflow(Q) -> has_clusters_policy(Q) andalso (quorum_compat_maxlen:asked(Q) =/= [] orelse with_own_overflow(Q) =/= Q).
 
 with_definition(Q, Definition) ->
     amqqueue:set_operator_policy(Q, lists:keystore(definition, 1, amqqueue:get_operator_policy(Q), {definition, Definition})).
@@ -105,7 +95,7 @@ other_policies(Kind, Q) ->
 
 %% Whether a quorum queue drops its oldest messages under the cluster's operator policy.
 -spec asks_for_drop_head(amqqueue:amqqueue()) -> boolean().
-asks_for_drop_head(Q) -> drops_head(amqqueue:get_arguments(Q)) orelse quorum_compat_maxlen:overflow(Q) =/= [].
+asks_for_drop_head(Q) -> drops_head(amqqueue:get_arguments(Q)) orelse has_own_overflow(Q).
 
 %% The operator policy that limits a stream, by name, and its limit in bytes. An exemption does not count.
 -spec cap(amqqueue:amqqueue()) -> {binary(), term()} | none.
@@ -212,5 +202,6 @@ exempted(#kind{prefix = Prefix}, Policy) ->
 
 policy_name(#kind{prefix = Prefix}, #resource{name = Name}) -> <<Prefix/binary, Name/binary>>.
 
-field(definition, Policy) -> quorum_compat_imports:definition(Policy);
+%% RabbitMQ stores the definition of an imported operator policy as a map.
+field(definition, Policy) -> rabbit_data_coercion:to_proplist(proplists:get_value(definition, Policy));
 field(Key, Policy) -> proplists:get_value(Key, Policy).

@@ -21,32 +21,37 @@ release(Before) ->
 
     maps:merge(maps:without(Failed, Now), maps:with(Failed, Before)).
 
-%% The replicas' IDs in the type state tell a queue from a deleted one of the same name. A queue that dead-letters its
-%% overflow also switches when it loses a leader of release 0.12, which nacks.
+%% The replicas' IDs in the type state tell a queue from a deleted one of the same name. A queue that gets its
+%% drop-head from quorum_compat_maxlen also switches when it is adopted, or loses a leader of an earlier release.
 key(Q) ->
-    Leaders = [amqqueue:get_pid(Q) || _ <- quorum_compat_maxlen:overflow(Q)],
+    Leaders = [amqqueue:get_pid(Q) || _ <- quorum_compat_maxlen:asked(Q)],
     {amqqueue:get_name(Q), erlang:phash2(amqqueue:get_type_state(Q)), Leaders}.
 
 may_have_switched(Q, unknown) ->
-    (amqqueue:get_policy_version(Q) > 0 orelse quorum_compat_maxlen:overflow(Q) =/= []) andalso drops_head(Q);
+    (amqqueue:get_policy_version(Q) > 0 orelse quorum_compat_maxlen:asked(Q) =/= []) andalso wants_drop_head(Q);
 may_have_switched(Q, Version) ->
     case amqqueue:get_policy_version(Q) - Version of
         0 -> false;
-        1 -> drops_head(Q);
+        1 -> wants_drop_head(Q);
         _ -> true % It may have drained under drop-head in between.
     end.
+
+wants_drop_head(Q) -> quorum_compat_overflow:has_own_overflow(Q) orelse drops_head(Q).
 
 drops_head(Q) -> of_policies(<<"overflow">>, Q) =/= <<"reject-publish">>.
 
 %% The argument counts only if no policy has the key.
 of_policies(Key, Q) -> rabbit_queue_type_util:args_policy_lookup(Key, fun(Policy, _Argument) -> Policy end, Q).
 
+%% A queue switches only when it holds no dead letters, and by itself only at its leader's next tick.
 try_release(Q) ->
-    case quorum_compat_queue:query(Q, overview) of
-        {ok, #{num_enqueuers := 0}} -> ok;
+    DropsHead = drops_head(Q),
+    case (DropsHead orelse not wants_drop_head(Q)) andalso quorum_compat_queue:query(Q, overview) of
+        false -> unavailable;
+        {ok, #{num_enqueuers := 0, config := #{overflow_strategy := Applied}}} when DropsHead =:= (Applied =:= drop_head) -> ok;
         {ok, Overview} ->
             %% A full queue that rejects publishes releases its publishers itself when it drains.
-            case drops_head(Q) orelse not quorum_compat_tx:is_full(Overview) of
+            case DropsHead orelse not quorum_compat_tx:is_full(Overview) of
                 true -> lift_limits_once(Q);
                 false -> ok
             end;

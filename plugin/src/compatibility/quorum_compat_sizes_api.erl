@@ -2,6 +2,7 @@
 %%
 %% GET /api/dropping-queues/VHOST lists the streams, and the queues that the plugin lets drop their oldest messages.
 %% `messages` and `message_bytes` are null for one that does not answer, and left out for a classic queue.
+%% `dead_letters_overflow` says that the queue's overflow is not the one that the management API shows.
 -module(quorum_compat_sizes_api).
 -behaviour(rabbit_mgmt_extension).
 -include_lib("rabbit_common/include/resource.hrl").
@@ -32,13 +33,13 @@ drops(Q) ->
     case amqqueue:get_type(Q) of
         rabbit_stream_queue -> true;
         rabbit_quorum_queue -> quorum_compat_overflow:asks_for_drop_head(Q);
-        _ -> quorum_compat_overflow:dead_letters_overflow(Q)
+        _ -> quorum_compat_overflow:has_own_overflow(Q)
     end.
 
 item(Q) ->
     Held = try held(amqqueue:get_type(Q), Q) catch _:_ -> #{messages => null, message_bytes => null} end,
     #resource{name = Name} = amqqueue:get_name(Q),
-    message_backup_text:escape(Held#{name => Name, dead_letters_overflow => quorum_compat_overflow:dead_letters_overflow(Q),
+    message_backup_text:escape(Held#{name => Name, dead_letters_overflow => quorum_compat_overflow:has_own_overflow(Q),
                                      operator_policy => case rabbit_policy:name_op(Q) of <<Policy/binary>> -> Policy; _ -> null end,
                                      effective_policy_definition => limits(Q)}).
 

@@ -23,15 +23,30 @@ own_limit(Q) ->
 %% Refuses a new stream that would delete what it asked to keep. AMQP cuts a reply at 255 bytes, so the name comes last.
 -spec check(amqqueue:amqqueue()) -> ok | {protocol_error, precondition_failed, string(), list()}.
 check(Q) ->
-    maybe
-        rabbit_stream_queue ?= amqqueue:get_type(Q),
-        {Source, Asked} ?= asked(Q),
-        {Policy, Cap} ?= quorum_compat_overflow:cap(Q),
-        true ?= is_integer(Cap) andalso Asked > Cap,
-        {protocol_error, precondition_failed, "~ts asks for ~b bytes, but a stream may keep ~b; ask for less, or raise ~ts: ~ts",
-         [Source, Asked, Cap, setting(Policy), rabbit_misc:rs(amqqueue:get_name(Q))]}
-    else
+    case amqqueue:get_type(Q) =:= rabbit_stream_queue andalso quorum_compat_overflow:cap(Q) of
+        {Policy, Cap} when is_integer(Cap) -> check(asked(Q), Policy, Cap, Q);
         _ -> ok
+    end.
+
+check({Source, Asked}, Policy, Cap, Q) when Asked > Cap ->
+    {protocol_error, precondition_failed, "~ts asks for ~b bytes, but a stream may keep ~b; ask for less, or raise ~ts: ~ts",
+     [Source, Asked, Cap, setting(Policy), rabbit_misc:rs(amqqueue:get_name(Q))]};
+%% An administrator's operator policy has given the stream its size.
+check(none, <<"streams">>, Cap, Q) ->
+    case rabbit_queue_type_util:args_policy_lookup(<<"max-age">>, fun(Policy, _Argument) -> Policy end, Q) of
+        undefined -> ok;
+        _ ->
+            {protocol_error, precondition_failed,
+             "a stream with a maximum age needs a size too, as it may keep only ~b bytes; set max-length-bytes in ~ts, "
+             "or x-max-length-bytes: ~ts", [Cap, own_policy(Q), rabbit_misc:rs(amqqueue:get_name(Q))]}
+    end;
+check(_, _, _, _) ->
+    ok.
+
+own_policy(Q) ->
+    case rabbit_policy:name(Q) of
+        <<Name/binary>> -> <<"policy ", Name/binary>>;
+        _ -> <<"a policy for it">>
     end.
 
 asked(Q) ->

@@ -33,9 +33,9 @@ take_queues() ->
     end.
 
 is_full(#{config := #{overflow_strategy := reject_publish, max_length := Length, max_bytes := Bytes}} = Overview) ->
-    exceeds(Length, [num_ready_messages, num_delayed_messages, num_discarded, num_discard_checked_out], Overview) orelse
-        exceeds(Bytes, [enqueue_message_bytes, discard_message_bytes, discard_checkout_message_bytes], Overview);
+    #{<<"max-length">> := Messages, <<"max-length-bytes">> := Size} = queue_settings:sizes(Overview),
+    exceeds(Length, Messages) orelse exceeds(Bytes, Size);
 is_full(_) -> false.
 
-exceeds(undefined, _, _) -> false;
-exceeds(Cap, Keys, Overview) -> lists:sum(maps:values(maps:with(Keys, Overview))) > trunc(Cap * ?LOW_LIMIT).
+exceeds(undefined, _) -> false;
+exceeds(Cap, Amount) -> Amount > trunc(Cap * ?LOW_LIMIT).

@@ -1,6 +1,6 @@
 %% Corrects what no interceptor or guard has covered: imported bindings, changed caps, deleted queues and older nodes.
-%% One process sweeps `bindings` to delay queues, another the `policies` of quorum_compat_overflow and their effect on
-%% refused publishers.
+%% One process sweeps `bindings` to delay queues, another the `policies` of quorum_compat_overflow, the marks of older
+%% queues, and the effect of both on refused publishers.
 -module(plugin_sweeper).
 -behaviour(gen_server).
 -export([start_link/1, init/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -22,7 +22,6 @@ handle_cast(_, Orphans) -> {noreply, Orphans}.
 %% One node sweeps. It is normal for that to fail while the metadata store has no leader.
 handle_info({sweep, What}, Orphans) ->
     try
-        What =:= policies andalso quorum_compat_overflow:remember_limits(), % on every node
         case lists:sort(rabbit_nodes:list_running()) of
             [First | _] when First =:= node() -> {noreply, sweep(What, Orphans)};
             _ -> {noreply, []}
@@ -37,4 +36,5 @@ sweep(bindings, _) -> delayed_exchange_guard:remove_bindings(), [];
 sweep(policies, []) -> sweep(policies, {[], #{}});
 sweep(policies, {Seen, Versions}) ->
     Orphans = quorum_compat_overflow:reconcile(Seen),
+    quorum_compat_marks:adopt(),
     {Orphans, quorum_compat_publishers:release(Versions)}.

@@ -19,6 +19,7 @@
          add_binding/3, remove_bindings/3, assert_args_equivalence/2, route/2, route/3, info/1, info/2]).
 %% Interceptors
 -export([intercept/4, applies_to/0, init/1, intercept/3]).
+-export([knows_what_exists/0]).
 %% For the boot step, and for other nodes
 -export([register/0, unregister/0, figures/1]).
 %% For the other modules
@@ -100,7 +101,9 @@ route(X, Msg) -> route(X, Msg, #{}).
 route(#exchange{name = Name} = X, Msg, Options) ->
     case is_delayed(Msg) of
         false -> route_now(inner_type(X), X, Msg, Options);
-        true -> has_queue(Name) orelse ensure_queue(Name), [queue_of(Name)]
+        true ->
+            has_queue(Name) orelse ensure_queue(Name),
+            [QName || QName <- [queue_of(Name)], not delayed_exchange_unroutable:is_returned(QName, Msg)]
     end.
 
 route_now(<<"topic">>, #exchange{name = Name}, Msg, _) -> delayed_exchange_topic:route(Name, mc:routing_keys(Msg));
@@ -161,12 +164,13 @@ show_late(Milliseconds) ->
 
 %% A message's TTL starts when it reaches its target queues, so it is paused during the delay.
 intercept(Published, #{vhost := VHost, protocol := Protocol} = Context, incoming, _) ->
-    Msg = with_mandatory_flag(Protocol, with_delay_annotation(Protocol, Published)),
+    Msg = with_delay_annotation(Protocol, Published),
     delayed_exchange_guard:check_message(Msg, Protocol),
     case mc:exchange(Msg) =/= <<>> andalso rabbit_exchange:lookup(rabbit_misc:r(VHost, exchange, mc:exchange(Msg))) of
         {ok, #exchange{name = XName, type = 'x-delayed-message'} = X} ->
             inner_type(X) =:= <<"topic">> andalso delayed_exchange_guard:check_topics(XName, Msg, Context),
-            case expires(Msg) andalso is_delayed(Msg) of true -> set_aside_ttl(Msg); false -> Msg end;
+            with_fate(Protocol, X, case expires(Msg) andalso is_delayed(Msg) of true -> set_aside_ttl(Msg); false -> Msg end);
+        {ok, X} -> with_fate(Protocol, X, Msg);
         _ -> Msg
     end;
 intercept(Msg, _, _, _) -> Msg.
@@ -177,13 +181,11 @@ intercept(Method, Content, _) ->
     {Method, Content}.
 
 %% A binding can lead to a delayed exchange from any other but the default one.
-with_mandatory_flag(Protocol, Msg) ->
-    case mc:exchange(Msg) =/= <<>> andalso has_delay_header(Msg) of
-        true -> delayed_exchange_unroutable:mark(Protocol, Msg);
+with_fate(Protocol, X, Msg) ->
+    case try is_delayed(Msg) catch error:_ -> false end of
+        true -> delayed_exchange_unroutable:mark(Protocol, X, Msg);
         false -> Msg
     end.
-
-has_delay_header(Msg) -> try delay_header(Msg) =/= undefined catch error:_ -> true end.
 
 init(_) -> undefined.
 %% RabbitMQ uses this list to find interceptors that change the same method. This one changes none.

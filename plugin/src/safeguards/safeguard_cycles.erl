@@ -6,12 +6,10 @@
 -module(safeguard_cycles).
 -include_lib("rabbit/include/mc.hrl").
 -include_lib("rabbit_common/include/resource.hrl").
--export([detect_cycles/4, settle_skipped/2]).
+-export([detect_cycles/4, preview/3, settle_skipped/2]).
 
 %% Laps without a wait. A valid message can exceed the limit while its consumers restart, but a poison message would spin.
 -define(IMMEDIATE_LAPS, 10).
-%% DEAD_LETTER, rabbitmq_ec2/cluster/limits.py
--define(DEAD_LETTER, <<"dead-letter">>).
 
 -spec detect_cycles(fun(), atom(), term(), list()) -> {Cycles :: list(), Targets :: list()}.
 detect_cycles(Detect, Reason, Msg, Queues) ->
@@ -25,10 +23,10 @@ detect_cycles(Detect, Reason, Msg, Queues) ->
                 %% Other subscribers get one copy, as without this guard. In a loop without a wait, it comes at the end.
                 {ok, Next} when Lap =:= 1, Reason =/= delivery_limit -> continue([Next | Passed], Queues);
                 {ok, Next} -> continue([Next], Queues);
-                none -> quorum_compat_unrouted:targets(stop(Reason, Detected, Queues))
+                none -> safeguard_unrouted:targets(Detected)
             end;
         NoCycle ->
-            quorum_compat_unrouted:targets(NoCycle)
+            safeguard_unrouted:targets(NoCycle)
     end.
 
 %% Of the refused queues that the message may return to, the one that it left last.
@@ -48,14 +46,13 @@ continue(Targets, Queues) ->
     put(?MODULE, [resource(Queue) || Queue <- Queues -- Targets]),
     {[], Targets}.
 
-%% At-least-once dead-lettering holds a message without a target. At-most-once dead-lettering would drop it.
-stop(delivery_limit, {_, []} = Detected, [Queue | _]) ->
-    case get('$initial_call') of
-        {rabbit_fifo_dlx_worker, _, _} -> Detected;
-        _ -> {[], [(resource(Queue))#resource{name = ?DEAD_LETTER}]}
-    end;
-stop(_, Detected, _) ->
-    Detected.
+%% As RabbitMQ's function with this guard, for a caller whose next delivery is not that of this letter's worker.
+-spec preview(atom(), mc:state(), list()) -> {Cycles :: list(), Targets :: list()}.
+preview(Reason, Msg, Queues) ->
+    try rabbit_dead_letter:detect_cycles(Reason, Msg, Queues)
+    catch error:undef -> {[], Queues} % this guard is left out then, but those of the callers are not
+    after erase(?MODULE)
+    end.
 
 %% Takes the result of the delivery that follows detect_cycles/4. If the dead-letter worker has to repeat it, it waits
 %% for a confirm from every routed queue (redeliver0/5, rabbit_fifo_dlx_worker.erl), so the skipped ones confirm here.

@@ -20,9 +20,9 @@ declare(Declare, Asked, Node) ->
     end.
 
 %% Runs Declare() for a queue from a backup. That keeps the overflow that it had, and no limit refuses it.
--spec restore(boolean(), fun(() -> Result)) -> Result.
-restore(IsMarked, Declare) ->
-    put(?RESTORED, IsMarked),
+-spec restore(quorum_compat_marks:saved(), fun(() -> Result)) -> Result.
+restore(Marks, Declare) ->
+    put(?RESTORED, Marks),
     try Declare() after erase(?RESTORED) end.
 
 admit(Q) ->
@@ -37,19 +37,17 @@ admit_new(Q, undefined) ->
         ok ?= quorum_compat_maxlen:check(Q),
         ok ?= quorum_compat_stream:check(Q),
         ok ?= quorum_compat_overflow:prepare(Q),
-        {ok, quorum_compat_maxlen:mark(Q)}
+        {ok, quorum_compat_marks:declared(Q)}
     end;
-admit_new(Q, IsMarked) ->
+admit_new(Q, Marks) ->
     _ = quorum_compat_overflow:prepare(Q),
-    case IsMarked of
-        true -> {ok, quorum_compat_maxlen:mark(Q)};
-        false -> {ok, Q}
-    end.
+    {ok, quorum_compat_marks:restored(Marks, Q)}.
 
 create(Declare, Q, Node) ->
+    Create = fun() -> Declare(Q, Node) end,
     Result = case amqqueue:get_type(Q) of
-                 rabbit_quorum_queue -> quorum_names:declare(amqqueue:get_name(Q), fun() -> Declare(Q, Node) end);
-                 _ -> Declare(Q, Node)
+                 rabbit_quorum_queue -> quorum_names:declare(amqqueue:get_name(Q), fun() -> quorum_compat_maxlen:declaring(Create) end);
+                 _ -> Create()
              end,
     case Result of
         {protocol_error, precondition_failed, "choose another name" ++ _, _} -> for_import(Result);

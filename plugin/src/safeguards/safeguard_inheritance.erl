@@ -6,7 +6,7 @@
 -module(safeguard_inheritance).
 -behaviour(gen_server).
 -include_lib("rabbit_common/include/resource.hrl").
--export([setting/2, is_active/0]).
+-export([setting/2, has_sent_all/2, is_active/0]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 -calls([{rabbit, is_booted, 0}]).
 
@@ -52,11 +52,9 @@ is_of_cluster(#resource{name = Name}) -> lists:member(Name, ?CLUSTERS_QUEUES).
 %% A leader that does not inherit forwards that queue's letters at most once, and the switch deletes those that have
 %% not been sent yet. So the queue begins only when all nodes inherit. In a rollback it stops when it has sent them all.
 %%
-%% A queue of an earlier release never begins. It may rely on losing letters that have no route or run in a cycle, and 32
-%% of those would stop all its dead-lettering.
-may_hold(Nodes, Q) ->
-    IsNew = quorum_compat_maxlen:is_marked(Q),
-    (Nodes =:= all andalso IsNew) orelse keeps_holding(Nodes, Q).
+%% A queue from before release 0.13 begins when it is adopted. It may have letters without a route, and under a leader of
+%% 0.13, 32 of those would stop all its dead-lettering.
+may_hold(Nodes, Q) -> (Nodes =:= all andalso quorum_compat_marks:is_marked(Q)) orelse keeps_holding(Nodes, Q).
 
 keeps_holding(Nodes, Q) ->
     Leader = quorum_compat_queue:leader(Q),
@@ -67,6 +65,7 @@ keeps_holding(Nodes, Q) ->
     end.
 
 %% A busy queue always holds some letters that only await their confirms.
+-spec has_sent_all({atom(), node()}, map()) -> boolean().
 has_sent_all(_, #{num_discarded := 0, num_discard_checked_out := 0}) -> true;
 has_sent_all({Ra, Node}, #{num_discarded := 0}) ->
     try erpc:call(Node, held_dead_letters_api, forwarding, [Ra], ?TIMEOUT) of

@@ -21,9 +21,10 @@ arguments(All, Kind) ->
         false -> All(Kind)
     end.
 
-%% A function has only one guard, so this one also serves safeguard_cycles.
+%% A function has only one guard, so this one also serves safeguard_cycles and safeguard_refusals.
 deliver(Deliver, Targets, Msg, Options, State) ->
-    safeguard_cycles:settle_skipped(deliver_ranked(Deliver, Targets, Msg, Options, State), Options).
+    Ranked = fun(Queues, Message, Marked, Before) -> deliver_ranked(Deliver, Queues, Message, Marked, Before) end,
+    safeguard_cycles:settle_skipped(safeguard_refusals:deliver(Ranked, Targets, Msg, Options, State), Options).
 
 %% The unranked queues come first, because only a stream can fail a delivery.
 deliver_ranked(Deliver, Targets, Given, Options, State) when is_list(Targets) ->

@@ -12,7 +12,7 @@
 
 %% Noting fails while the application is not running, and must never affect the delivery.
 handle_event(Handle, QName, Event, State) ->
-    Result = Handle(QName, Event, State),
+    Result = safeguard_refusals:handle_event(Handle, QName, Event, State), % a function has only one guard
     try [note(QName, lists:max(Counts)) || [_ | _] = Counts <- [counts(QName, Result)]] catch error:_ -> [] end,
     Result.
 

@@ -19,7 +19,6 @@ args_policy_lookup(Lookup, <<"stream-max-segment-size-bytes">> = Name, Resolve, 
 args_policy_lookup(Lookup, Name, Resolve, Q) when Name =:= <<"dead-letter-exchange">>; Name =:= <<"dead-letter-strategy">> ->
     case Lookup(Name, Resolve, Q) of
         undefined -> safeguard_inheritance:setting(Name, Q);
-        Own when Name =:= <<"dead-letter-exchange">> -> quorum_compat_unrouted:exchange(Own, Q);
         Value -> Value
     end;
 args_policy_lookup(Lookup, Name, Resolve, Q) -> setting(Name, Lookup(Name, Resolve, Q)).

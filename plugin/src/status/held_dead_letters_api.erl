@@ -10,9 +10,9 @@
 -include_lib("rabbitmq_management_agent/include/rabbit_mgmt_records.hrl").
 -export([dispatcher/0, web_ui/0, init/2, is_authorized/2, content_types_provided/2, read/2]).
 %% For other nodes
--export([holding/0, forwarding/1, returns_to_itself/1]).
+-export([holding/0, forwarding/1]).
 
-%% Milliseconds for each of three steps, and half for a fourth, within the agent's 10 s.
+%% Milliseconds for each of three steps, within the agent's 10 s.
 -define(TIMEOUT, 2500).
 
 dispatcher() -> [{"/held-dead-letters", ?MODULE, []}, {"/held-dead-letters/:vhost", ?MODULE, []}].
@@ -42,9 +42,7 @@ held(Q) ->
         {ok, _, #{num_discarded := 0, num_discard_checked_out := 0}} -> [];
         {ok, _, #{num_discarded := Behind, num_discard_checked_out := Offered}} ->
             {Seconds, SentAt} = try erpc:call(Node, ?MODULE, forwarding, [Ra], ?TIMEOUT) catch _:_ -> {null, null} end,
-            IsSelfLoop = is_integer(Seconds) andalso SentAt =:= null andalso
-                try erpc:call(Node, ?MODULE, returns_to_itself, [Ra], ?TIMEOUT div 2) catch _:_ -> false end,
-            [Item#{messages => Behind + Offered, seconds => Seconds, self_loop => IsSelfLoop,
+            [Item#{messages => Behind + Offered, seconds => Seconds,
                    exchange => setting(<<"dead-letter-exchange">>, Q), routing_key => setting(<<"dead-letter-routing-key">>, Q),
                    sent_at => case Behind of 0 -> SentAt; _ -> null end}];
         _ -> [Item#{messages => null, seconds => null, sent_at => null}]
@@ -63,15 +61,6 @@ forwarding(Ra) ->
     Oldest = lists:min([Now | [map_get(consumed_at, Letter) || Letter <- Letters]]),
     Sent = [Letter || #{unsettled := [_ | _], rejected := []} = Letter <- Letters],
     {(Now - Oldest) div 1000, case Sent of [_ | _] = Letters -> Oldest; _ -> null end}.
-
-%% Whether a letter has gone nowhere, and RabbitMQ has found that this queue is its own target. It notes a cycle as the
-%% target, followed by the queues that the letter has left.
--spec returns_to_itself(atom()) -> boolean().
-returns_to_itself(Ra) ->
-    #{queue_ref := #resource{name = Name}, pendings := Pending, logged := Logged} = worker_state(Ra),
-    Targets = [Target || {cycle, [Target | _]} <- maps:keys(Logged)],
-    Unsent = [Letter || #{publish_count := 0} = Letter <- maps:values(Pending)],
-    lists:member(Name, Targets) andalso Unsent =/= [].
 
 %% Asks the dead-letter worker, which monitors its queue's leader (format_status/1, rabbit_fifo_dlx_worker.erl). Fails if
 %% there is none, as between its crashes.

@@ -31,7 +31,8 @@ def fill_queue(seconds: float) -> Fault:
     def fault(cluster: WatchedCluster, _: Options) -> None:
         with pika.BlockingConnection(amqp_parameters(cluster.deployment, "/", QUEUE)) as connection:
             channel, properties = connection.channel(), pika.BasicProperties(delivery_mode=2)
-            channel.queue_declare(QUEUE, durable=True, arguments={"x-queue-type": "quorum", "x-max-length": CAP})
+            arguments = {"x-queue-type": "quorum", "x-max-length": CAP, "x-overflow": "reject-publish"}
+            channel.queue_declare(QUEUE, durable=True, arguments=arguments)
             try:
                 cluster.mark(f"a queue without a consumer is filled: at most {CAP} messages")
                 sent, end = 0, time.monotonic() + seconds

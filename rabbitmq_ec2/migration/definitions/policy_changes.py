@@ -43,7 +43,7 @@ class Change:
     drops: bool = False
     """Whether the target would drop confirmed messages that the source keeps."""
     is_refused: bool = False
-    """Whether the target refuses to create these streams, because they ask for more than its limit."""
+    """Whether the target refuses to create these streams, because they ask for more than its limit, or only an age."""
 
     def labels(self, most: int) -> list[str]:
         """At most that many names, and then the number of the others."""
@@ -70,10 +70,20 @@ class _Broker:
             own = with_inherited(item["name"], regular["definition"], self._inherited.get((item["vhost"], kind), {}))
             definition = relevant(merged(own, operator["definition"]), kind)
             definition |= _of_arguments(definition, item["arguments"], kind)
-            definition |= _implied(definition, item["arguments"], kind, regular, operator["name"])
+            definition |= _implied(definition, item["arguments"], kind, regular, operator)
             if definition not in found:
                 found.append(definition)
         return found, {policy["name"] for tied in winners if len(tied) > 1 and len(found) > 1 for policy in tied}
+
+    def refuses_stream(self, item: Mapping[str, Any], settings: Mapping[str, Any]) -> bool:
+        """Takes one of its `outcomes` (check/1 in plugin/src/compatibility/quorum_compat_stream.erl)."""
+        asked = item["arguments"].get("x-max-length-bytes")
+        if isinstance(asked, int):
+            return bool(asked > settings.get("max-length-bytes", asked))
+
+        regular, operator = (one.winners(item["vhost"], STREAM, item["name"]) for one in (self.regular, self.operator))
+        has_size = any("max-length-bytes" in policy["definition"] for policy in regular)
+        return "max-age" in settings and not has_size and [policy["name"] for policy in operator] == [limits.STREAMS]
 
 
 def policy_changes(
@@ -106,7 +116,7 @@ def policy_changes(
         tied = ", ".join(sorted(tied_before or tied_after))
         what = f"undefined, because policies {tied} have the same priority" if tied else texts.pop()
         drops = any(is_dropping for _, is_dropping in differences)
-        is_refused = drops and new_kind == STREAM and _asks_for_more(item["arguments"], after[0])
+        is_refused = drops and new_kind == STREAM and new.refuses_stream(item, after[0])
         found[Change(vhost, noun, what, drops=drops, is_refused=is_refused)].append(name)
 
     for vhost, name in set().union(*(one.unevaluated for side in (old, new) for one in (side.regular, side.operator))):
@@ -119,23 +129,21 @@ def has_own_exchange(settings: Mapping[str, Any]) -> bool:
     return settings.get("x-dead-letter-exchange") not in (None, limits.FILTER, limits.DISCARD)
 
 
-def dead_letters_overflow(arguments: Mapping[str, Any], policy: Mapping[str, Any], *, is_classic: bool) -> bool:
-    """Whether the plugin lets a new queue do that (plugin/src/compatibility/quorum_compat_maxlen.erl).
+def drops_head(arguments: Mapping[str, Any], policy: Mapping[str, Any], caps: Mapping[str, Any], kind: str) -> bool:
+    """Whether a new queue does so under the cluster's operator policy (docs/queues.md#full-queues).
 
-    `policy` is the definition of its regular policy.
+    `policy` is the definition of its regular policy, and `caps` that of the operator policy.
     """
-    of_policy = {f"x-{key}": value for key, value in policy.items()}
-    if "x-dead-letter-exchange" in of_policy and not has_own_exchange(of_policy):
-        of_policy.pop("x-dead-letter-strategy", None)  # the cluster's strategy is no request
-    settings = {**of_policy, **arguments}
+    settings = {f"x-{key}": value for key, value in policy.items()} | dict(arguments)
+    if "x-overflow" in settings:
+        is_of_policy = policy.get("overflow") == "drop-head" and kind == QUORUM  # it outranks the argument
+        return is_of_policy or settings["x-overflow"] == "drop-head"
 
-    counts_policy = is_classic or has_own_exchange(of_policy) or "overflow" in policy
-    has_own_limit = any(f"x-{key}" in (settings if counts_policy else arguments) for key in LENGTHS)
-    is_at_least_once = settings.get("x-dead-letter-strategy") == "at-least-once"
-    asks_for_nacks = is_at_least_once or any(
-        str(one.get("x-overflow")).startswith("reject-publish") for one in (arguments, of_policy)
-    )
-    return has_own_limit and has_own_exchange(settings) and not asks_for_nacks
+    if has_own_exchange(settings):
+        return kind == CLASSIC and any(f"x-{key}" in settings for key in LENGTHS)
+
+    asked = {key: arguments[f"x-{key}"] for key in LENGTHS if isinstance(arguments.get(f"x-{key}"), int)}
+    return any(limit <= caps.get(key, limit) for key, limit in asked.items())
 
 
 def cluster_policies(vhost: str, by_name: Mapping[str, limits.Policy]) -> list[Policy]:
@@ -178,32 +186,27 @@ def _of_arguments(definition: Mapping[str, Any], arguments: Mapping[str, Any], k
 
 
 def _implied(
-    definition: Mapping[str, Any], arguments: Mapping[str, Any], kind: str, regular: Policy, operator: str
+    definition: Mapping[str, Any], arguments: Mapping[str, Any], kind: str, regular: Policy, operator: Policy
 ) -> dict[str, Any]:
     """What holds without a policy key, where the cluster's operator policies would override it."""
     if kind == STREAM and isinstance(own := arguments.get("x-max-length-bytes"), int):
         # Any policy replaces the argument, except the cluster's cap: there the plugin applies the lower of the two.
         applied = definition.get("max-length-bytes", own)
-        is_cap = operator == limits.STREAMS and "max-length-bytes" not in regular["definition"]
+        is_cap = operator["name"] == limits.STREAMS and "max-length-bytes" not in regular["definition"]
         return {"max-length-bytes": min(own, applied) if is_cap else applied}
     if kind not in (CLASSIC, QUORUM):
         return {}
 
     # The plugin exempts a queue that drops its oldest messages from the cluster's own operator policies.
-    is_default = operator in (limits.QUORUM_QUEUES, limits.CLASSIC_QUEUES) or operator.startswith(limits.DELIVERY_LIMIT)
-    spills = dead_letters_overflow(arguments, regular["definition"], is_classic=kind == CLASSIC)
-    if is_default and (arguments.get("x-overflow") == "drop-head" or spills):
+    name = operator["name"]
+    is_default = name in (limits.QUORUM_QUEUES, limits.CLASSIC_QUEUES) or name.startswith(limits.DELIVERY_LIMIT)
+    if is_default and drops_head(arguments, regular["definition"], operator["definition"], kind):
         return {"overflow": "drop-head"}
 
     if asked := arguments.get("x-overflow"):
         return {"overflow": asked if kind == CLASSIC else definition.get("overflow", asked)}
     is_capped = not definition.keys().isdisjoint(LENGTHS)
     return {"overflow": definition.get("overflow", "drop-head")} if is_capped else {}
-
-
-def _asks_for_more(arguments: Mapping[str, Any], settings: Mapping[str, Any]) -> bool:
-    asked = arguments.get("x-max-length-bytes")
-    return isinstance(asked, int) and asked > settings.get("max-length-bytes", asked)
 
 
 def _difference(

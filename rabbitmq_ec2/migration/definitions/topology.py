@@ -238,7 +238,10 @@ def remedy_for(change: Change) -> str:
         "Otherwise raise that limit, and still list a stream that has no size limit on the source"
     )
     if change.is_refused:
-        steps = "The target refuses a new stream that asks for more than its limit, so raise that limit"
+        steps = (
+            "The target refuses a new stream that asks for more than its limit, so raise that limit. "
+            "It also refuses one with an age and no size, so give that a policy with max-length-bytes"
+        )
     return f"{steps} (docs/migration.md#limits-that-drop-messages). Then run `topology` again."
 
 

@@ -4,9 +4,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from rabbitmq_ec2.cluster.limits import DISCARD
+from rabbitmq_ec2.cluster.policy_choice import CLASSIC, QUORUM
 from rabbitmq_ec2.migration.clusters import delivery_limits
 from rabbitmq_ec2.migration.clusters.view import Place
-from rabbitmq_ec2.migration.definitions.policy_changes import Change, dead_letters_overflow, has_own_exchange
+from rabbitmq_ec2.migration.definitions.policy_changes import Change, drops_head, has_own_exchange
 from rabbitmq_ec2.migration.definitions.policy_translation import is_ours
 from rabbitmq_ec2.migration.definitions.topology import RECREATE, remedy_for
 from rabbitmq_ec2.migration.preflight.facts import Case
@@ -43,7 +44,7 @@ def refused_by_quorum_queues(case: Case) -> Iterator[Finding]:
             remedy = "Before its services move, let them declare it with reject-publish, and handle a nack."
             yield Finding("unknown", case.owners(place), text, remedy)
         elif settings.get("x-overflow") == "reject-publish-dlx":
-            text = f"queue {place[1]} dead-letters its overflow; a quorum queue only rejects it"
+            text = f"queue {place[1]} dead-letters its overflow; a quorum queue only does so without confirms"
             yield Finding("unknown", case.owners(place), text, "Make its producers handle a nack.")
 
 
@@ -56,21 +57,21 @@ def dropping_limits(case: Case) -> Iterator[Finding]:
 
 
 def overflowing_queues(case: Case) -> Iterator[Finding]:
-    """On a source of this project, a queue from before release 0.13 nacks instead. An export does not tell its age."""
+    """On a source of this project, a queue of an earlier release may nack instead. An export does not tell its age."""
     if not is_ours(case.definitions):
         return
 
     for place, arguments, settings in _queues(case):
         policy = {key.removeprefix("x-"): value for key, value in settings.items()}
-        is_classic = arguments.get("x-queue-type") == "classic"
-        if "x-overflow" not in arguments and dead_letters_overflow(arguments, policy, is_classic=is_classic):
-            text = f"when queue {place[1]} is full, the target dead-letters its oldest messages, and nacks no publish"
+        kind = CLASSIC if arguments.get("x-queue-type") == "classic" else QUORUM
+        if "x-overflow" not in arguments and drops_head(arguments, policy, {}, kind):
+            text = f"when queue {place[1]} is full, the target drops its oldest messages, and nacks no publish"
             remedy = "If its publishers rely on nacks, set overflow reject-publish in its policy."
             yield Finding("unknown", case.owners(place), text, remedy)
 
 
 def unrouted_dead_letters(case: Case) -> Iterator[Finding]:
-    """Queues whose dead letters the source drops, and the target holds."""
+    """Queues whose dead letters the source drops, and the target keeps in `dead-letter`."""
     routed = {(item["vhost"], item["source"]) for item in case.definitions["bindings"]}
     for place, arguments, _ in _queues(case):
         if (exchange := arguments.get("x-dead-letter-exchange")) and (place[0], exchange) not in routed:

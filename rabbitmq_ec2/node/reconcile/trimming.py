@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -10,10 +9,10 @@ from rabbitmq_ec2.cluster.broker import Broker, quoted
 from rabbitmq_ec2.cluster.errors import Rejected, Unreachable
 from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.cluster.limits import DISCARD, OF_PLUGIN, Policies, Policy
+from rabbitmq_ec2.cluster.policy_choice import KIND_OF_TYPE, OTHER_QUEUE, choose, matches_with_re
 
 MANUAL = "docs/queues.md#lower-a-limit"
 
-_TYPES = {"classic_queues": "classic", "quorum_queues": "quorum", "streams": "stream"}
 _COUNTED = {"max-length": "messages", "max-length-bytes": "message_bytes"}
 _COLUMNS = "name,type,messages,message_bytes,segments,operator_policy,effective_policy_definition"
 
@@ -77,12 +76,15 @@ def require_room(queues: list[Queue], vhost: str, name: str, policy: Policy, fou
 
 def _gets(queue: Queue, vhost: str, name: str, policy: Policy, found: Policies) -> bool:
     """Whether the policy would apply to the queue. The plugin copies it into the queue's exemption, if that has one."""
-    matches = queue.get("type") == _TYPES[policy["apply-to"]] and re.search(policy["pattern"], queue["name"])
     current = queue.get("operator_policy") or name
-    if current == name or current.startswith(OF_PLUGIN) or (vhost, current) not in found:
-        return bool(matches)
+    is_rival = current != name and not current.startswith(OF_PLUGIN) and (vhost, current) in found
+    rivals = [found[vhost, current]] if is_rival else []
 
-    return bool(matches) and policy["priority"] >= found[vhost, current]["priority"]
+    def matches(one: Policy, queue_name: str) -> bool | None:
+        return matches_with_re(one, queue_name) if one is policy else True  # RabbitMQ has matched the rival
+
+    kind = KIND_OF_TYPE.get(queue.get("type", ""), OTHER_QUEUE)
+    return any(one is policy for one in choose([policy, *rivals], kind, queue["name"], matches).candidates)
 
 
 def _lowered(queue: Queue, policy: Policy) -> dict[str, int]:

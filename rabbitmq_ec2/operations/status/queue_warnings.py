@@ -6,6 +6,7 @@ from functools import cache, partial
 from typing import Any
 
 from rabbitmq_ec2.cluster.broker import Broker, quoted
+from rabbitmq_ec2.cluster.dropped_messages import Dropped, dropped_messages
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.health import named
 from rabbitmq_ec2.cluster.held_dead_letters import RUNBOOK, STUCK_SECONDS, Held, held_dead_letters
@@ -13,7 +14,7 @@ from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
 from rabbitmq_ec2.operations.status.queue_statistics import STALL_SECONDS, Statistics, queue_statistics, with_averages
 
 DEAD_LETTERS_IN_FLIGHT = 32
-"""A queue forwards this many at once (`dead_letter_worker_consumer_prefetch`). As many unroutable ones stop it."""
+"""A queue forwards this many at once (`dead_letter_worker_consumer_prefetch`). As many that wait stop it."""
 
 DEAD_LETTER_SHARE = 0.5
 """The share of a dead-letter queue's limit at which `status` warns.
@@ -30,6 +31,10 @@ REDELIVERY_SHARE = 0.9
 Above it, consumers mostly get messages that they have returned before.
 """
 
+MOST_DROPPING = 10
+"""Full queues that get a line of their own."""
+
+FULL_RUNBOOK = "docs/runbook.md#full-queue"
 STARVED_RUNBOOK = "docs/runbook.md#consumers-get-no-messages"
 TIMEOUT_MANUAL = "docs/queues.md#consumer-timeout"
 
@@ -47,7 +52,7 @@ def queue_warnings(broker: Broker, statistics: Statistics = queue_statistics) ->
     except Unreachable as error:
         return [f"queue statistics are unavailable: {error}"]
     prefetches = _large_prefetches(broker) if returned or timeouts else {}
-    dead_lettering_overflow = cache(partial(_dead_lettering_overflow, broker))
+    with_own_overflow = cache(partial(_with_own_overflow, broker))
     letters = None if held is None else {(one.vhost, one.name): one for one in held}
     return [
         f"queue {queue['name']} in {queue['vhost']}: {problem}"
@@ -57,9 +62,25 @@ def queue_warnings(broker: Broker, statistics: Statistics = queue_statistics) ->
             *_stuck(queue),
             *_stuck_dead_letters(queue, letters),
             *_starved(queue, has_lost_consumer=(queue["vhost"], queue["name"]) in lost),
-            *_overridden(queue, policies.get((queue["vhost"], queue.get("policy")), {}), dead_lettering_overflow),
+            *_overridden(queue, policies.get((queue["vhost"], queue.get("policy")), {}), with_own_overflow),
         )
-    ] + [*_near_delivery_limit(returned, prefetches), *_timed_out(timeouts, prefetches), *_unreplicated(queues)]
+    ] + [
+        *_dropped(dropped_messages(nodes)),
+        *_near_delivery_limit(returned, prefetches),
+        *_timed_out(timeouts, prefetches),
+        *_unreplicated(queues),
+    ]
+
+
+def _dropped(queues: Sequence[Dropped]) -> Iterator[str]:
+    for one in queues[:MOST_DROPPING]:
+        yield (
+            f"queue {one.name} in {one.vhost}: it was full, and dropped {one.last_hour} messages without a confirm "
+            f"in the last hour ({FULL_RUNBOOK})"
+        )
+
+    if others := queues[MOST_DROPPING:]:
+        yield f"{len(others)} more full queues dropped {sum(one.last_hour for one in others)} such messages"
 
 
 def _large_prefetches(broker: Broker) -> dict[tuple[str, str], str]:
@@ -188,10 +209,7 @@ def _stuck_dead_letters(queue: Mapping[str, Any], letters: Mapping[tuple[str, st
         return
 
     fill = f", and take {min(share, 1):.0%} of this queue's limit" if share >= DEAD_LETTER_SHARE else ""
-    if held.self_loop:
-        cause = "The queue dead-letters to itself, so RabbitMQ holds them: give it another dead-letter target"
-    else:
-        cause = f"Their target{_route(held)} is missing, unbound, down, full or slow, or they are in a cycle of queues"
+    cause = f"Their target{_route(held)} is missing, full, down or slow"
     yield f"{held.messages} dead letters are waiting{fill}. {cause} ({RUNBOOK})"
 
 
@@ -214,8 +232,8 @@ def _dead_letter_share(queue: Mapping[str, Any]) -> float:
     return max(shares, default=0.0)
 
 
-def _dead_lettering_overflow(broker: Broker, vhost: str) -> set[str]:
-    """The queues that do so although the management API shows `reject-publish`."""
+def _with_own_overflow(broker: Broker, vhost: str) -> set[str]:
+    """The queues that drop their oldest messages, although the management API shows `reject-publish`."""
     try:
         queues = broker.list_if_offered(f"dropping-queues/{quoted(vhost)}") or ()
     except Unreachable:
@@ -225,7 +243,7 @@ def _dead_lettering_overflow(broker: Broker, vhost: str) -> set[str]:
 
 
 def _overridden(
-    queue: Mapping[str, Any], policy: Mapping[str, Any], dead_lettering_overflow: Callable[[str], set[str]]
+    queue: Mapping[str, Any], policy: Mapping[str, Any], with_own_overflow: Callable[[str], set[str]]
 ) -> Iterator[str]:
     arguments, effective = queue.get("arguments") or {}, queue.get("effective_policy_definition") or {}
     for key in ("overflow", "delivery-limit", "max-length", "max-length-bytes"):
@@ -235,9 +253,7 @@ def _overridden(
         if key == "overflow":
             is_outranked = queue["type"] == "quorum" or "x-overflow" not in arguments
             is_possible = asked == "drop-head" or queue["type"] == "classic"
-            policy_wins = is_outranked and not (
-                is_possible and queue["name"] in dead_lettering_overflow(queue["vhost"])
-            )
+            policy_wins = is_outranked and not (is_possible and queue["name"] in with_own_overflow(queue["vhost"]))
         else:  # the lower limit applies, and a negative one means none
             policy_wins = queue["type"] == "stream" or (
                 isinstance(asked, int) and isinstance(applied, int) and applied >= 0 and not 0 <= asked <= applied

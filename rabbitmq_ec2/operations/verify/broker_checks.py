@@ -107,7 +107,7 @@ def caps(box: Sandbox) -> None:
             for key, value in policy["definition"].items():
                 found = applied.get(name, {}).get(key)
                 require(found == value, f"operator policy {name} has {key} {found}, but {value} is configured")
-        confirmed = _fill(channel, "capped", {"x-max-length": 5})
+        confirmed = _fill(channel, "capped", {"x-max-length": 5, "x-overflow": "reject-publish"})
         require(5 <= len(confirmed) < len(BODIES), f"a queue limited to 5 messages accepted {len(confirmed)}")
         _expect(box, channel, _subscribe(channel, "capped"), confirmed)
 

@@ -23,6 +23,7 @@ from rabbitmq_ec2.node.backup import take
 from rabbitmq_ec2.operations.backup import transfer
 from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions, restore_messages
 from rabbitmq_ec2.operations.clients.broker import broker_at
+from tests.lab.dead_letters.test_held_dead_letters import declare_blocked
 from tests.lab.support.brokers import API, broker_image, plain_brokers
 from tests.unit.node.fakes import DynamoDB, ManualClock
 from tests.unit.operations.backup.archives import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, stored
@@ -322,11 +323,12 @@ def test_a_classic_queue_of_a_node_that_was_shut_down_keeps_its_definition_and_i
 
 def test_held_back_dead_letters_are_counted(team):
     arguments = {
-        "x-dead-letter-exchange": "nowhere",
+        "x-dead-letter-exchange": "blocked",
         "x-dead-letter-strategy": "at-least-once",
         "x-overflow": "reject-publish",
     }
     with team.channel() as channel:
+        declare_blocked(channel)
         channel.queue_declare("q", durable=True, arguments=arguments)
         publish(channel, "q", numbered(5))
         for _ in range(2):

@@ -16,6 +16,7 @@ from rabbitmq_ec2.operations.backup.stored import timestamp
 from rabbitmq_ec2.operations.backup.target import Target
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab.backup.test_message_backup import DELAYED, TIMES, Team, declare_delays, drain, numbered, publish
+from tests.lab.dead_letters.test_held_dead_letters import declare_blocked
 from tests.lab.deployed import PROJECT
 from tests.lab.support import brokers as plain
 from tests.lab.support.brokers import Brokers, broker_image, build_plugin, plain_brokers
@@ -296,7 +297,7 @@ def test_a_delayed_exchange_at_max_queues_is_refused(team: Operator) -> None:
 
 @pytest.mark.parametrize("kind", ["policies", "operator-policies"])
 def test_a_policy_is_refused_until_held_dead_letters_are_delivered(team: Operator, kind: str) -> None:
-    holding = {"dead-letter-exchange": "amq.fanout", "dead-letter-strategy": "at-least-once"}
+    holding = {"dead-letter-exchange": "blocked", "dead-letter-strategy": "at-least-once"}
     for path, priority, pattern, definition in (
         (f"policies/{team.vhost}/default", 0, "^q$", holding | {"overflow": "reject-publish"}),
         (old := f"{kind}/{team.vhost}/old", 1, "^q$", {"overflow": "drop-head"}),
@@ -307,6 +308,7 @@ def test_a_policy_is_refused_until_held_dead_letters_are_delivered(team: Operato
     with team.channel() as channel:
         channel.queue_declare("dead", durable=True)
         team.save(0)
+        declare_blocked(channel)
         for path in (old, harmless):
             team.api.change("DELETE", path, None)
         channel.queue_declare("q", durable=True)
@@ -319,7 +321,8 @@ def test_a_policy_is_refused_until_held_dead_letters_are_delivered(team: Operato
 
     assert (team.api.has(old), team.api.has(harmless)) == (False, True)
     with team.channel() as channel:
-        channel.queue_bind("dead", "amq.fanout")
+        channel.queue_bind("dead", "blocked")
+        channel.queue_delete("blocked")
     assert team.received("dead", 10) == numbered(10)
     team.run()
     assert team.api.has(old)

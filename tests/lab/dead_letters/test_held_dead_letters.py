@@ -26,14 +26,23 @@ from tests.lab.support.brokers import broker_image, plain_brokers
 pytestmark = pytest.mark.lab
 
 CAPS = Queues(10**6, 10**9, 20, 1000)
-OWN = {"dead-letter-exchange": "missing"}
+OWN = {"dead-letter-exchange": "blocked"}
 KEEP = {**OWN, "dead-letter-strategy": "at-least-once"}
+
+
+def declare_blocked(channel):
+    """The exchange and queue `blocked`, which refuses every letter."""
+    channel.exchange_declare("blocked", "fanout", durable=True)
+    queue(channel, "blocked", queue_type="classic", max_length=0, overflow="reject-publish")
+    channel.queue_bind("blocked", "blocked")
 
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     with plain_brokers(broker_image(), tmp_path_factory.mktemp("brokers"), count=1, cluster=33) as brokers:
         ReconcileLimits().hold(Run(management(brokers), Declarations(CAPS)))
+        with brokers.channel() as channel:
+            declare_blocked(channel)
         yield brokers
 
 
@@ -100,12 +109,15 @@ def test_a_deployment_or_migration_changes_the_policy_only_once_they_are_deliver
     ledger, unsafe = Ledger(), policy(name, OWN, priority=9)
     route = {"dead-letter-exchange": "", "dead-letter-routing-key": f"{name}.target"}
     assert deploy(own=policy(name, KEEP | route)) == []
+    with broker.channel() as channel:
+        queue(channel, f"{name}.target", queue_type="classic", max_length=0, overflow="reject-publish")
     hold(broker, name)
     assert deploy(own=unsafe) == deploy() == deploy(own=policy("another", KEEP)) == [True]
     copied = migration.Item("policy", "/", "copied", "PUT", "policies/%2F/copied", unsafe, unsafe)
     assert name in migration.apply(management(broker), [copied])[copied]
 
     with broker.channel() as channel:
+        channel.queue_delete(f"{name}.target")
         queue(channel, f"{name}.target")
         assert deploy(own=policy(name, KEEP | route | {"max-length": 99})) == []
         eventually(lambda: depth(channel, f"{name}.target") == 5 and not held(broker, name))
@@ -120,18 +132,18 @@ def test_letters_that_pass_through_neither_count_as_stuck_nor_block_a_change(bro
 
     def stuck():
         found = held_dead_letters(management(broker))
-        return [one.name for one in found if one.name in ("busy", "cycle") and one.has_waited(8)]
+        return [one.name for one in found if one.name in ("busy", "waiting") and one.has_waited(8)]
 
     with broker.channel() as channel:
         queue(channel, "busy", message_ttl=0)
-    hold(broker, "cycle", **to("cycle"))
+    hold(broker, "waiting", **to("blocked"))
     done = threading.Event()
     with ThreadPoolExecutor() as pool:
         try:
             publishers = [pool.submit(publish) for _ in range(3)]
             eventually(lambda: any(one.sent_at for one in held_dead_letters(management(broker), "/")))
             eventually(stuck)
-            assert stuck() == ["cycle"]
+            assert stuck() == ["waiting"]
             require_kept(management(broker), "/", [Change("policies", "busy", policy("busy", OWN))])
         finally:
             done.set()

@@ -22,6 +22,7 @@ from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
 from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.operations.dead_letters import commands
 from rabbitmq_ec2.operations.status import queue_warnings
+from tests.lab.dead_letters.test_held_dead_letters import declare_blocked
 from tests.lab.ordinary_applications import queue
 from tests.lab.queues.test_queue_semantics import depth, drain, eventually, management, send
 from tests.lab.support.brokers import broker_image, plain_brokers
@@ -163,7 +164,9 @@ def test_a_policy_with_its_own_exchange_inherits_nothing(team):
 @pytest.mark.parametrize(
     ("before", "handler"), [({"dead-letter-strategy": "at-most-once"}, "at_most_once"), (UNRELATED, "at_least_once")]
 )
-def test_a_queue_of_an_earlier_release_keeps_the_strategy_for_its_own_exchange(team, before, handler):
+def test_a_queue_of_an_earlier_release_keeps_its_strategy_until_it_is_adopted(team, before, handler):
+    sweepers = "[sys:%s(P) || P <- processes(), {plugin_sweeper, init, 1} <- [proc_lib:translate_initial_call(P)]]."
+    team.broker.evaluate(sweepers % "suspend")
     team.put("ui", policy(before))
     queue(team.channel, "jobs", dead_letter_exchange="missing")
     team.broker.evaluate(
@@ -172,7 +175,11 @@ def test_a_queue_of_an_earlier_release_keeps_the_strategy_for_its_own_exchange(t
     )
 
     team.put("ui", policy({"max-length": 99}))
-    assert team.handler("jobs") == handler
+    found = team.handler("jobs")
+    team.broker.evaluate(sweepers % "resume")
+    assert found == handler
+
+    eventually(lambda: team.handler("jobs") == "at_least_once")
 
 
 def test_nothing_is_inherited_where_dead_lettering_is_off(team):
@@ -211,20 +218,20 @@ def test_a_queue_of_a_new_virtual_host_holds_nothing_back_and_inherits_once_the_
     assert new_team.received(DEAD_LETTER) == TEN
 
 
-def test_letters_wait_for_an_inherited_exchange_that_is_missing_and_status_names_it(team, monkeypatch):
+def test_letters_wait_while_the_dead_letter_queue_is_missing_and_status_names_them(team, monkeypatch):
     monkeypatch.setattr(queue_warnings, "STUCK_SECONDS", 0)
     team.put("ui", policy(UNRELATED))
     queue(team.channel, "jobs")
     team.channel.exchange_delete(FILTER)
+    team.channel.queue_delete(DEAD_LETTER)
     team.reject("jobs")
 
-    expected = f"queue jobs in {team.vhost}: 10 dead letters are waiting. Their target (exchange '{FILTER}') is missing"
+    expected = f"queue jobs in {team.vhost}: 10 dead letters are waiting. Their target (exchange '{FILTER}') is"
     eventually(
         lambda: any(line.startswith(expected) for line in queue_warnings.queue_warnings(management(team.broker)))
     )
 
     team.reconcile()
-    team.put("ui", policy({"max-length": 99}))  # retries at once, instead of after 15 s
     assert team.received(DEAD_LETTER) == TEN
 
 
@@ -241,7 +248,8 @@ def test_held_letters_survive_the_policy_and_the_check_knows_what_deletes_them(
     team, monkeypatch, name, change, deletes
 ):
     monkeypatch.setattr(held_module, "WAIT_SECONDS", 0.1)
-    queue(team.channel, "jobs", dead_letter_exchange="missing")
+    declare_blocked(team.channel)
+    queue(team.channel, "jobs", dead_letter_exchange="blocked")
     team.reject("jobs")
     eventually(lambda: team.held() == {"jobs": 10})
 

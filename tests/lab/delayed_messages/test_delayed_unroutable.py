@@ -93,6 +93,49 @@ def test_only_mandatory_messages_are_kept_and_all_are_counted(team, channel):
     assert [properties.headers for _, properties in drained(channel, "due")] == [{"x-delay": -50}] * 10
 
 
+@pytest.mark.parametrize("exchange", ["later", "amq.fanout"])
+def test_a_message_that_had_a_durable_queue_is_kept_without_mandatory(team, channel, exchange):
+    channel.exchange_bind("later", "amq.fanout")
+    channel.queue_declare("audit", durable=True)
+    channel.queue_bind("audit", "amq.fanout")
+    queues = {"quorum": {}, "classic": {"x-queue-type": "classic"}, "stream": {"x-queue-type": "stream"}}
+    for name, arguments in queues.items():
+        bind(channel, name, name, arguments)
+    channel.queue_declare("temporary", exclusive=True)
+    channel.queue_bind("temporary", "later", "temporary")
+
+    for name in ("temporary", *queues):
+        publish(channel, [name], exchange=exchange, key=name, delay=3000, mandatory=False)
+        channel.queue_unbind(name, "later", name)
+
+    await_ready(channel, UNROUTABLE, 3)
+    assert sorted(ids(drained(channel, UNROUTABLE))) == sorted(queues)
+
+
+def test_mandatory_messages_without_a_subscriber_leave_room_for_the_others(team, channel):
+    deploy(team.broker, team.name, queues={"max_length": 1000})
+    bind(channel, "due", "bound")
+    returned = []
+    events = channel.connection.channel()
+    events.add_on_return_callback(lambda *_: returned.append(1))
+
+    # All are accepted while `unroutable` is empty.
+    publish(events, ["event"] * 700, delay=8000)
+    publish(events, ["last"], key="bound", delay=8000)
+    publish(events, ["event"] * 800, delay=4000)
+    await_ready(channel, "due", 1)
+    assert (returned, ready(channel, UNROUTABLE)) == ([], 800)
+
+    publish(events, ["event"] * 20)
+    until(lambda: events.connection.sleep(0.1) or len(returned) == 20)
+    publish(channel, ["routed"] * 20, key="bound")
+    await_ready(channel, "due", 21)
+
+    publish(channel, ["payment"], key="bound", delay=1000, mandatory=False)
+    channel.queue_unbind("due", "later", "bound")
+    await_ready(channel, UNROUTABLE, 801)
+
+
 def test_a_replay_waits_for_a_binding_and_then_reaches_every_bound_queue(team, channel):
     names = [f"job-{number:03}" for number in range(150)]
     publish(channel, names, headers={"mine": "yes", "BCC": ["hidden"]}, expiration="1")

@@ -17,6 +17,7 @@ from rabbitmq_ec2.cluster.declarations import read_only_tag
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, HOLDING_QUEUES, UNROUTABLE
 from rabbitmq_ec2.operations.dead_letters import commands as dead_letters
 from rabbitmq_ec2.operations.messages import command
+from tests.lab.dead_letters.test_held_dead_letters import declare_blocked
 from tests.lab.queues.combinations.letter_tools import await_ready, drained, ids, make_letters, ready
 from tests.lab.queues.test_queue_semantics import eventually
 from tests.lab.support.brokers import broker_image, plain_brokers
@@ -142,11 +143,10 @@ def test_looking_shows_the_order_of_delivery_and_changes_nothing(team, channel):
 
 
 def test_each_state_is_shown_and_found(team, channel):
-    channel.exchange_declare("nowhere", "direct", durable=True)
-    holding = {"x-dead-letter-exchange": "nowhere", "x-dead-letter-strategy": "at-least-once"}
+    declare_blocked(channel)
+    holding = {"x-dead-letter-exchange": "blocked", "x-dead-letter-strategy": "at-least-once"}
     retrying = {"x-delayed-retry-type": "all", "x-delayed-retry-min": HOUR, "x-delayed-retry-max": HOUR}
     fill(channel, "jobs", 4, arguments=holding | retrying | {"x-overflow": "reject-publish"})
-    team.brokers.api("DELETE", f"exchanges/{team.name}/nowhere")
     tags = [channel.basic_get("jobs")[0].delivery_tag for _ in range(3)]
     channel.basic_reject(tags[0], requeue=False)
     channel.basic_reject(tags[1], requeue=True)

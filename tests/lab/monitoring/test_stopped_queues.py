@@ -14,10 +14,9 @@ from rabbitmq_ec2.cluster.declarations import Declarations
 from rabbitmq_ec2.node.reconcile.limits import ReconcileLimits
 from rabbitmq_ec2.node.reconcile.run import Run
 from rabbitmq_ec2.operations.status import queue_warnings
-from tests.lab.dead_letters.test_held_dead_letters import held
 from tests.lab.deployed import PROJECT
 from tests.lab.ordinary_applications import queue, to
-from tests.lab.queues.test_queue_semantics import depth, drain, eventually, management, send, set_policy, warnings_for
+from tests.lab.queues.test_queue_semantics import depth, drain, eventually, management, send, warnings_for
 from tests.lab.support.brokers import broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("stopped queues")]
@@ -168,25 +167,6 @@ def test_an_active_consumer_that_has_disconnected_is_named_until_the_leader_rest
 
         broker.evaluate(remedy("Consumers get no messages", name))
         serve_until(channel, lambda: len(tags) == 5 and not warnings_for(broker, name))
-
-
-def test_a_queue_that_dead_letters_to_itself_is_named_until_it_has_another_target(broker, name, monkeypatch):
-    monkeypatch.setattr(queue_warnings, "STUCK_SECONDS", 1)
-    keep = {"dead-letter-strategy": "at-least-once"}
-    set_policy(broker, name, {"dead-letter-exchange": name, **keep})
-    with broker.channel() as channel:
-        channel.exchange_declare(name, "fanout")
-        queue(channel, name)
-        channel.queue_bind(name, name)
-        send(channel, name, 3)
-        channel.basic_consume(name, lambda _, method, *__: channel.basic_reject(method.delivery_tag))
-        serve_until(channel, lambda: "3 dead letters are waiting. The queue dead-l" in warnings_for(broker, name))
-
-        parked = f"{name}.parked"
-        queue(channel, parked)
-        set_policy(broker, name, {"dead-letter-exchange": "", "dead-letter-routing-key": parked, **keep})
-        serve_until(channel, lambda: depth(channel, parked) >= 3 and not held(broker, name))
-        assert sorted(drain(channel, parked)) == [0, 1, 2]
 
 
 @pytest.mark.drill

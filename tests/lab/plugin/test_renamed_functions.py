@@ -28,6 +28,7 @@ REQUIRED = ["rabbit_queue_type:declare/2", "rabbit_queue_type:arguments/1", "ra_
 
 CALLED = [
     *("mc:x_header/2", "mc_amqp:init_from_stream/2", "rabbit_queue_type_util:args_policy_lookup/3"),
+    "rabbit_amqqueue:augment_declare_args/5",
     *(f"rabbit_queue_type:{function}" for function in ("consume/3", "deliver/4", "handle_event/3", "settle/5")),
 ]
 """Exported functions that delayed messages, the compatibility part or backups call, with or without their guards."""

@@ -56,7 +56,8 @@ def test_messages_return_from_their_wait_queue_with_their_true_history(broker, n
 
 
 @pytest.mark.parametrize(
-    ("name", "arguments"), [("poison", {}), ("self-once", {**to("self-once"), "dead_letter_strategy": "at-most-once"})]
+    ("name", "arguments"),
+    [("poison", {}), ("self", to("self")), ("self-once", {**to("self-once"), "dead_letter_strategy": "at-most-once"})],
 )
 def test_messages_that_no_loop_takes_reach_the_dead_letter_queue(broker, name, arguments):
     with broker.channel() as channel:
@@ -80,15 +81,6 @@ def fail_once(channel, name):
 def fail(channel, name, times):
     for _ in range(times):
         eventually(lambda: fail_once(channel, name))
-
-
-def test_a_queue_that_dead_letters_to_itself_holds_its_poison_messages_after_some_laps(broker):
-    with broker.channel() as channel:
-        queue(channel, "self", **to("self"))
-        exceed_the_limit(broker, channel, "self", laps=IMMEDIATE_LAPS)
-        eventually(lambda: held(broker, "self") == COUNT)
-        time.sleep(1)
-        assert (depth(channel, "self"), held(broker, "self")) == (0, COUNT)
 
 
 def shared_loop(channel, name, waits, subscribers, **wait):

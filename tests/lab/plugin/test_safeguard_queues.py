@@ -122,7 +122,7 @@ def test_the_recompiled_channel_can_unbind(broker, name, event):
 @pytest.mark.parametrize("kind", ["quorum", "classic"])
 def test_a_refusal_that_the_early_check_misses_fails_the_commit_and_acknowledges_nothing(broker, channel, name, kind):
     source = f"{name}.source"
-    queue(channel, name, max_length=5, queue_type=kind)
+    queue(channel, name, max_length=5, overflow="reject-publish", queue_type=kind)
     queue(channel, source)
     transaction = transaction_beside(channel)
     send(transaction, source, 2)
@@ -165,7 +165,8 @@ def test_each_commit_acknowledges_so_that_the_next_delivery_follows(channel, nam
 
 @pytest.mark.parametrize("definition", [{"overflow": "drop-head"}, {"max-length": 100}])
 def test_an_operator_policy_with_drop_head_releases_refused_publishers(broker, channel, name, definition):
-    queue(channel, name, max_length=5)
+    set_policy(broker, name, {"max-length": 5})
+    queue(channel, name)
     fill(channel, name)
     with between_sweeps(broker):
         set_policy(broker, name, definition, "operator-policies")
@@ -181,7 +182,8 @@ def test_an_operator_policy_with_drop_head_releases_refused_publishers(broker, c
 def test_a_brief_drop_head_policy_leaves_publishers_refused_only_by_a_full_queue(
     broker, channel, name, is_drained, confirmed
 ):
-    queue(channel, name, max_length=5)
+    set_policy(broker, name, {"max-length": 5})
+    queue(channel, name)
     fill(channel, name)
     with between_sweeps(broker):
         set_policy(broker, name, {"overflow": "drop-head"}, "operator-policies")

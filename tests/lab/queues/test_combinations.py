@@ -31,8 +31,14 @@ REGRESSIONS = {
     "a committed batch returns": "1 batch=channel tx=yes",
     "an acknowledged batch returns": "1 batch=connection",
     "a policy drops dead letters": "1 delivery_limit=low policy=added foreign_policy=yes",
+    "a burst is lost": "1 limit=length dlx=loop unconfirmed=yes restart=yes",
+    "a burst is not returned": "1 limit=length policy=constant unconfirmed=yes",
+    "letters stay for a target that has left": "554047 dlx=at-least-once taps=full",
+    "letters stay for their own unbound queue": "554047 limit=length ttl=queue dlx=self",
+    "letters without a route stay": "1 dlx=unroutable restart=yes",
+    "a policy's drop-head is ignored": "1 limit=length policy_drop_head=yes dlx=at-least-once taps=full policy=added",
 }
-"""Cases that fail on release 0.7, 0.8 or 0.12. Most others fail on 0.7, where a `basic.get` counts as a consumer."""
+"""Cases that fail on an earlier release. Most others fail on 0.7, where a `basic.get` counts as a consumer."""
 
 
 def require_no_faults(brokers, combinations, directory, pytest_arguments):

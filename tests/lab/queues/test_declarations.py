@@ -4,6 +4,7 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from pika.exceptions import ChannelClosedByBroker
 
 from rabbitmq_ec2.cluster.backup.definitions import export
 from rabbitmq_ec2.cluster.limits import CLASSIC_QUEUES, DEAD_LETTER, QUORUM_QUEUES, policies
@@ -148,8 +149,8 @@ def test_at_the_limit_of_exemptions_only_a_restore_creates_a_queue_without_its_d
             with pytest.raises(RefusedError, match="already has 200 queues"):
                 create(team, way, "refused", DROP_HEAD)
 
-        create(team, "amqp091", "spilling", spilling(channel, "spilling"))
-        assert_dead_letters_overflow(channel, "spilling")
+        create(team, "amqp091", "newest", {"x-max-length": 3})
+        assert_drops_head(channel, "newest")
         assert len(names(broker, "operator-policies", team.name)) == MOST_EXEMPTIONS
         assert_drops_head(channel, "last")
 
@@ -197,31 +198,60 @@ def test_an_imported_exemption_does_not_trim_a_longer_stream(team, channel, argu
     assert kept(channel, stream) == 20 * len(BODY)
 
 
-def test_an_imported_lower_limit_trims_nothing(broker):
+@pytest.mark.parametrize("path", ["definitions", "definitions/raised", "message-backup-definitions"])
+def test_an_import_leaves_the_clusters_operator_policies_alone(broker, path):
+    def operator_policies():
+        return {one["name"]: one for one in broker.api("GET", "operator-policies/raised")}
+
     team = Team(broker, "raised")
-    deploy(broker, team.name, queues={"max_stream_bytes": MIB, "max_length": 1000})
-    older = [saved(team, "parameters", name) for name in ("streams", QUORUM_QUEUES, CLASSIC_QUEUES)]
-    deploy(broker, team.name)
-    queues = {"ring": {"x-overflow": "drop-head"}, "classic": {"x-queue-type": "classic", "x-overflow": "drop-head"}}
-
+    deploy(broker, team.name, queues={"max_stream_bytes": MIB, "max_length": 1000}, delivery_limits={"r*": 5})
     with broker.channel(vhost=team.name) as channel:
-        declare(channel, "history", STREAM | {"x-stream-max-segment-size-bytes": 100_000})
-        fill(channel, "history", 10)
-        for queue, arguments in queues.items():
-            declare(channel, queue, arguments)
-            channel.queue_bind(queue, "amq.fanout")
-        send(channel.connection.channel(), "", 1100, "amq.fanout")
-        eventually(lambda: [depth(channel, queue) for queue in queues] == [1100, 1100])
-        sweep = "plugin_sweeper:handle_info({sweep, policies}, [])."
-        broker.evaluate(sweep)
+        declare(channel, "ring", {"x-overflow": "drop-head"})
+    set_policy(team, "own", {"max-length": 7}, "operator-policies")
+    older = [item for name in operator_policies() for item in saved(team, "parameters", name)["parameters"]]
+    deploy(broker, team.name)
+    broker.evaluate("quorum_compat_overflow:reconcile([]).")
+    team.delete("operator-policies", "own")
+    before = operator_policies()
 
-        for policy in older:
-            team.operator.request("POST", "definitions", policy)
-        broker.evaluate(sweep)
+    team.operator.request("POST", path, {"parameters": older})
 
-        fill(channel, "history", 10)
-        assert kept(channel, "history") == 20 * len(BODY)
-        assert [depth(channel, queue) for queue in queues] == [1100, 1100]
+    after = operator_policies()
+    assert dict(after.pop("own")["definition"]) == {"max-length": 7}
+    assert after == before
+    broker.api("DELETE", "vhosts/raised")
+
+
+def test_a_restore_gives_an_empty_virtual_host_its_limits_back(broker):
+    team = Team(broker, "empty")
+    deploy(broker, team.name, queues={"max_length": 2_000_000})
+    backup = saved(team, "parameters", CLASSIC_QUEUES)
+    deploy(broker, team.name)
+
+    team.operator.request("POST", "message-backup-definitions", backup)
+
+    assert broker.api("GET", f"operator-policies/empty/{CLASSIC_QUEUES}")["definition"]["max-length"] == 2_000_000
+
+
+@pytest.mark.parametrize(("path", "default"), [("definitions", "quorum"), ("message-backup-definitions", "classic")])
+def test_an_import_does_not_make_classic_the_default_type(broker, team, path, default):
+    """The form in which RabbitMQ exports a queue that was declared without arguments."""
+    vhost = team.new_name()
+    vhosts = [{"name": vhost, "metadata": {"description": "", "tags": [], "default_queue_type": "classic"}}]
+    orders = {"name": "orders", "vhost": vhost, "durable": True, "auto_delete": False}
+    for _ in range(2):  # it is new, and then it exists
+        team.operator.request("POST", path, {"vhosts": vhosts})
+    team.operator.request("POST", path, {"queues": [orders | {"arguments": {"x-queue-type": "classic"}}]})
+
+    broker.api("PUT", f"queues/{vhost}/orders", {"durable": True})
+    with broker.channel(vhost=vhost) as channel:
+        declare(channel, "orders")
+        declare(channel, "new")
+        with pytest.raises(ChannelClosedByBroker, match="inequivalent arg 'x-queue-type'"):
+            declare(channel, "orders", {"x-queue-type": "quorum"})
+
+    types = {one["name"]: one["type"] for one in broker.api("GET", f"queues/{vhost}?disable_stats=true")}
+    assert types == {"orders": "classic", "new": default}
 
 
 def test_an_inspection_copy_has_no_limit_that_a_policy_has_replaced(broker, team, channel):
@@ -237,7 +267,7 @@ def test_an_inspection_copy_has_no_limit_that_a_policy_has_replaced(broker, team
         assert kept(inspected, stream) == 20 * len(BODY)
 
 
-# -- Overflow into a queue's own dead-letter exchange --
+# -- Which queues drop their oldest messages --
 
 
 def spilling(channel, queue):
@@ -258,32 +288,101 @@ def assert_dead_letters_overflow(channel, queue):
     assert drain(channel, f"{queue}.spill") == list(range(17))
 
 
+def adopt(broker):
+    broker.evaluate("quorum_compat_marks:adopt().")
+
+
+def overflow(team, queue):
+    """Of the quorum queue's state machine."""
+    return team.broker.evaluate(f"""
+        {{ok, Q}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"{team.name}">>, queue, <<"{queue}">>)),
+        rabbit_quorum_queue:policy_changed(Q),
+        {{ok, #{{config := #{{overflow_strategy := Overflow}}}}}} = quorum_compat_queue:query(Q, overview),
+        Overflow.""")
+
+
 @pytest.mark.parametrize(("way", "kind"), [*((way, "quorum") for way in NEW), ("amqp091", "classic")])
-def test_a_new_queue_dead_letters_its_overflow(team, channel, way, kind):
+def test_a_queue_that_asks_for_it_keeps_the_newest_messages(team, channel, way, kind):
     queue = team.new_name()
-    arguments = spilling(channel, queue) | {"x-queue-type": kind}
+    arguments = {"x-max-length": 3, "x-queue-type": kind}
     create(team, way, queue, arguments)
     declare(channel, queue, arguments)
-    assert_dead_letters_overflow(channel, queue)
+    assert_drops_head(channel, queue)
 
 
+def test_a_temporary_queue_with_a_limit_keeps_the_newest_messages(channel):
+    queue = channel.queue_declare("", exclusive=True, arguments={"x-max-length": 3}).method.queue
+    assert_drops_head(channel, queue)
+
+
+@pytest.mark.parametrize("kind", ["quorum", "classic"])
 @pytest.mark.parametrize("policy_is_first", [True, False])
-def test_a_policy_with_a_limit_and_an_exchange_dead_letters_the_overflow(team, channel, policy_is_first):
+def test_a_policys_drop_head_applies(team, channel, kind, policy_is_first):
     queue = team.new_name()
-    steps = [lambda: set_policy(team, queue, spilling(channel, queue)), lambda: declare(channel, queue)]
+    steps = [
+        lambda: set_policy(team, queue, {"max-length": 3, "overflow": "drop-head"}),
+        lambda: declare(channel, queue, {"x-queue-type": kind}),
+    ]
     for step in steps if policy_is_first else reversed(steps):
         step()
 
-    assert_dead_letters_overflow(channel, queue)
+    assert_drops_head(channel, queue)
 
 
-@pytest.mark.parametrize(("kind", "overflow"), [("quorum", {"overflow": "drop-head"}), ("classic", {})])
-def test_a_policys_limit_dead_letters_into_the_exchange_of_an_argument(team, channel, kind, overflow):
+@pytest.mark.parametrize(
+    ("arguments", "policy"),
+    [({}, {"max-length": 3}), ({"x-max-length": 10**9}, {"max-length": 3}), ({"x-max-length": 3}, REJECT)],
+)
+def test_a_limit_that_does_not_ask_for_it_drops_nothing(team, channel, arguments, policy):
     queue = team.new_name()
-    arguments = spilling(channel, queue) | {"x-queue-type": kind}
-    set_policy(team, queue, {"max-length": arguments.pop("x-max-length")} | overflow)
+    set_policy(team, queue, policy)
     declare(channel, queue, arguments)
-    assert_dead_letters_overflow(channel, queue)
+    assert_rejects(channel, queue)
+
+
+@pytest.mark.parametrize("way", ["argument", "policy"])
+def test_a_limit_and_an_exchange_make_only_a_classic_queue_drop_its_head(team, channel, way):
+    for kind, check in (("quorum", assert_rejects), ("classic", assert_dead_letters_overflow)):
+        queue = team.new_name()
+        settings = spilling(channel, queue)
+        if way == "policy":
+            set_policy(team, queue, settings)
+        declare(channel, queue, {"x-queue-type": kind} | (settings if way == "argument" else {}))
+        check(channel, queue)
+
+
+def test_a_policys_drop_head_waits_until_the_held_letters_are_delivered(team, channel):
+    queue = team.new_name()
+    declare(channel, f"{queue}.spill", REJECT | {"x-queue-type": "classic"})
+    route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": f"{queue}.spill"}
+    declare(channel, queue, route | {"x-message-ttl": 0})
+    send(channel, queue, 6)
+    eventually(lambda: depth(channel, f"{queue}.spill") == 3)
+
+    set_policy(team, queue, {"overflow": "drop-head"})
+    assert overflow(team, queue) == "reject_publish"
+
+    assert drain(channel, f"{queue}.spill") == [0, 1, 2]
+    eventually(lambda: depth(channel, f"{queue}.spill") == 3)
+    assert overflow(team, queue) == "drop_head"
+
+
+def test_a_queue_of_an_earlier_release_keeps_its_backlog(broker, team, channel):
+    limited, ring = team.new_name(), team.new_name()
+    create(team, "restore", limited, {"x-max-length": 3})
+    create(team, "restore", ring, {})
+    send(channel, ring, 20)
+    set_policy(team, ring, {"max-length": 3, "overflow": "drop-head"})
+
+    adopt(broker)
+    assert overflow(team, ring) == overflow(team, limited) == "reject_publish"
+    eventually(lambda: "asks for overflow drop-head" in warnings_for(broker, ring))
+    assert drain(channel, ring) == list(range(20))
+
+    adopt(broker)
+    assert (overflow(team, ring), overflow(team, limited)) == ("drop_head", "reject_publish")
+    assert_drops_head(channel, ring)
+    assert "asks for overflow" not in warnings_for(broker, ring)
 
 
 @pytest.mark.parametrize("kind", ["quorum", "classic"])
@@ -293,7 +392,7 @@ def test_overflow_without_a_route_is_kept(team, channel, kind, target):
     exchange = {"missing": "missing", "unbound": "amq.direct"}.get(target, "")
     key = queue if target == "itself" else "nowhere"
     route = {"x-dead-letter-exchange": exchange, "x-dead-letter-routing-key": key}
-    declare(channel, queue, {"x-queue-type": kind, "x-max-length": 3} | route)
+    declare(channel, queue, {"x-queue-type": kind} | DROP_HEAD | route)
     channel.queue_purge(DEAD_LETTER)
 
     assert_drops_head(channel, queue)
@@ -305,42 +404,20 @@ def test_overflow_without_a_route_is_kept(team, channel, kind, target):
 @pytest.mark.parametrize("kind", ["quorum", "classic"])
 def test_an_exchange_that_is_declared_after_its_queue_gets_the_overflow_at_once(team, channel, kind):
     queue = team.new_name()
-    declare(channel, queue, spilling(channel, queue) | {"x-queue-type": kind, "x-dead-letter-exchange": queue})
+    declare(
+        channel, queue, spilling(channel, queue) | DROP_HEAD | {"x-queue-type": kind, "x-dead-letter-exchange": queue}
+    )
     channel.exchange_declare(queue, "fanout")
     channel.queue_bind(f"{queue}.spill", queue)
     assert_dead_letters_overflow(channel, queue)
 
 
-def test_status_names_only_the_queues_whose_policy_asks_for_drop_head_in_vain(broker):
-    team = Team(broker, "warned")
-    queues = {"quorum": ("amqp091", "quorum"), "classic": ("amqp091", "classic"), "old": ("restore", "quorum")}
-    with broker.channel(vhost=team.name) as channel:
-        for queue, (way, kind) in queues.items():
-            set_policy(team, queue, spilling(channel, queue) | {"overflow": "drop-head"})
-            create(team, way, queue, {"x-queue-type": kind})
-
-    path = f"queues/{team.name}?columns=name,effective_policy_definition"
-    eventually(lambda: all(queue.get("effective_policy_definition") for queue in broker.api("GET", path)))
-    assert [queue for queue in queues if "asks for overflow" in warnings_for(broker, queue)] == ["old"]
-
-
-@pytest.mark.parametrize(
-    ("arguments", "policy", "kind"),
-    [
-        ({"x-overflow": "reject-publish"}, {}, ""),
-        ({"x-dead-letter-strategy": "at-least-once"}, {}, ""),
-        ({"x-dead-letter-exchange": "dead-letter.filter"}, {}, ""),
-        ({}, {"overflow": "reject-publish"}, "policies"),
-        ({}, {"dead-letter-strategy": "at-least-once"}, "policies"),
-        ({}, {"overflow": "reject-publish"}, "operator-policies"),
-    ],
-)
-def test_a_queue_that_asks_for_nacks_keeps_them(team, channel, arguments, policy, kind):
+@pytest.mark.parametrize("kind", ["policies", "operator-policies"])
+@pytest.mark.parametrize("queue_type", ["quorum", "classic"])
+def test_a_policy_that_asks_for_nacks_gets_them(team, channel, queue_type, kind):
     queue = team.new_name()
-    declare(channel, queue, spilling(channel, queue) | arguments)
-    if policy:
-        set_policy(team, queue, policy, kind)
-
+    declare(channel, queue, {"x-queue-type": queue_type, "x-max-length": 3})
+    set_policy(team, queue, {"overflow": "reject-publish"}, kind)
     assert_rejects(channel, queue)
 
 
@@ -359,11 +436,12 @@ def test_a_policys_limit_alone_does_not_end_at_least_once_dead_lettering(team, c
 
 
 @pytest.mark.parametrize(
-    ("way", "check"), [("amqp091", assert_dead_letters_overflow), ("restore", assert_rejects)], ids=["new", "of 0.12"]
+    ("way", "check"), [("amqp091", assert_drops_head), ("restore", assert_rejects)], ids=["new", "older"]
 )
-def test_a_restored_queue_keeps_its_overflow(team, channel, way, check):
+def test_a_restored_queue_keeps_its_overflow(broker, team, channel, way, check):
     queue = team.new_name()
-    create(team, way, queue, spilling(channel, queue))
+    create(team, way, queue, {"x-max-length": 3})
+    adopt(broker)
     backup = saved(team, "queues", queue, "message-backup-definitions")
     team.delete("queues", queue)
 
@@ -410,6 +488,22 @@ def test_a_stream_above_the_limit_is_refused_unless_it_existed(short, way):
     create(short, "restore", stream, arguments)
     create(short, way, stream, arguments)
     create(short, way, short.new_name(), STREAM | {"x-max-length-bytes": MIB})
+
+
+@pytest.mark.parametrize("way", NEW)
+def test_a_stream_with_an_age_is_refused_until_it_has_a_size(short, way):
+    stream, arguments = short.new_name(), STREAM | {"x-max-age": "30D"}
+    with pytest.raises(RefusedError, match=f"may keep only {MIB} bytes; set max-length-bytes in a policy for it"):
+        create(short, way, stream, arguments)
+
+    set_policy(short, stream, {"max-age": "30D"})
+    with pytest.raises(RefusedError, match=f"set max-length-bytes in policy {stream}"):
+        create(short, way, stream, STREAM)
+
+    set_policy(short, stream, {"max-length-bytes": MIB})
+    create(short, way, stream, arguments)
+    create(short, way, short.new_name(), arguments | {"x-max-length-bytes": MIB})
+    create(short, "restore", short.new_name(), arguments)
 
 
 def test_a_streams_policies_count_when_it_is_declared(short):

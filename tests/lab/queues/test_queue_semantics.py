@@ -170,7 +170,7 @@ def test_drop_head_spreads_neither_to_a_similar_name_nor_to_a_successor(channel,
     declare(channel, f"{name}.a", DROP_HEAD)
     channel.queue_delete(f"{name}.a")
     for queue in (f"{name}-a", f"{name}.a"):
-        declare(channel, queue, {"x-max-length": 10})
+        declare(channel, queue, {"x-max-length": 10, "x-dead-letter-exchange": "amq.fanout"})
         confirmed = send(channel, queue, 30)
         assert drain(channel, queue) == list(range(confirmed))
 
@@ -191,7 +191,7 @@ def test_drop_head_reaches_existing_queues_and_their_refused_publishers(broker, 
 
 @pytest.mark.parametrize("cap", ["x-max-length", "x-max-length-bytes"])
 def test_a_transaction_at_a_full_queue_fails_and_stores_nothing(channel, name, cap):
-    for queue, arguments in ((name, {cap: 5}), (f"{name}-other", None)):
+    for queue, arguments in ((name, {cap: 5, "x-overflow": "reject-publish"}), (f"{name}-other", None)):
         declare(channel, queue, arguments)
         channel.queue_bind(queue, "amq.direct", name)
     transaction = channel.connection.channel()
@@ -420,8 +420,11 @@ def test_status_names_a_consumer_that_holds_its_whole_prefetch(broker, channel, 
 
 
 @pytest.mark.drill
-def test_status_names_unroutable_dead_letters_and_at_most_once_drops_them(broker, channel, name):
-    declare(channel, name, {"x-message-ttl": 1, "x-dead-letter-exchange": "missing"})
+def test_status_names_waiting_dead_letters_and_at_most_once_drops_them(broker, channel, name):
+    declare(channel, f"{name}.full", {"x-queue-type": "classic", "x-max-length": 0, "x-overflow": "reject-publish"})
+    declare(
+        channel, name, {"x-message-ttl": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": f"{name}.full"}
+    )
     assert send(channel, name, 2 * CAP) < 2 * CAP
     eventually(lambda: "dead letters are waiting" in warnings_for(broker, name))
     set_policy(broker, name, {"dead-letter-strategy": "at-most-once"})

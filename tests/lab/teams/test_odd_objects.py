@@ -29,6 +29,7 @@ from rabbitmq_ec2.operations.clients.broker import broker_at
 from rabbitmq_ec2.operations.clients.deployment import Credentials
 from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
 from rabbitmq_ec2.operations.status.unlistable import unlistable_warnings
+from tests.lab.dead_letters.test_held_dead_letters import declare_blocked
 from tests.lab.migration_rehearsal import side_of
 from tests.lab.odd_objects import LATIN_1, UNLISTABLE, Field, OddObjects, sized, typed_fields
 from tests.lab.support.brokers import AMQP, API, broker_image, broker_version, plain_brokers
@@ -272,18 +273,23 @@ def test_a_stream_gets_its_replicas_one_at_a_time_and_keeps_its_messages(cluster
 def test_status_warns_about_a_small_queue_that_dead_letters_fill(cluster):
     agent_pass(cluster, calm=TEAM)
     with cluster.channel(vhost="calm") as channel:
+        declare_blocked(channel)
         for name, limit in {"few": {"x-max-length": 4}, "tiny": {"x-max-length-bytes": 40}, "roomy": {}}.items():
             arguments = {
-                "x-dead-letter-exchange": "nowhere",
+                "x-dead-letter-exchange": "blocked",
                 "x-message-ttl": 0,
                 "x-overflow": "reject-publish",
             } | limit
             channel.queue_declare(name, durable=True, arguments=arguments)
             for _ in range(4):
                 channel.basic_publish("", name, bytes(10))
-    until(lambda: len(queue_warnings(api(cluster))) >= 3, 60)
+
+    def warnings():
+        return [line for line in queue_warnings(api(cluster)) if "dead letters" in line]
+
+    until(lambda: sum("are waiting" in line for line in warnings()) >= 3, 60)
     fill = ", and take 100% of this queue's limit"
-    assert [line.partition(". ")[0] for line in queue_warnings(api(cluster))] == [
+    assert [line.partition(". ")[0] for line in warnings()] == [
         f"queue {name} in calm: 4 dead letters are waiting{more}"
         for name, more in {"few": fill, "roomy": "", "tiny": fill}.items()
     ]

@@ -203,8 +203,7 @@ def test_a_refused_stream_leaves_no_policy(brokers):
 
 def test_a_lower_limit_is_refused_until_streams_and_dropping_queues_are_shrunk(brokers):
     lower = {"max_stream_bytes": MIB, "max_length": 1000}
-    spill = {"x-max-length": 5000, "x-dead-letter-exchange": "amq.fanout"}
-    queues = {"ring": {"x-overflow": "drop-head"}, "spilling": spill, "rejecting": {}}
+    queues = {"ring": {"x-overflow": "drop-head"}, "newest": {"x-max-length": 5000}, "rejecting": {}}
 
     deploy(brokers, "lowered")
     with brokers.channel(vhost="lowered") as channel:
@@ -221,14 +220,14 @@ def test_a_lower_limit_is_refused_until_streams_and_dropping_queues_are_shrunk(b
         sweep(brokers)
 
         assert problem.is_final
-        assert set(re.findall(r"(\w+) holds \d+", problem.text)) == {"history", "ring", "spilling"}
+        assert set(re.findall(r"(\w+) holds \d+", problem.text)) == {"history", "ring", "newest"}
         assert [depth(channel, queue) for queue in queues] == [1100] * 3
         assert kept(channel, "history") == 30 * len(BODY)
 
         # docs/queues.md, "Lower a limit"
         policies = {
             "history": {"pattern": "^history$", "apply_to": "streams", "definition": {"max-length-bytes": MIB}},
-            "ring": {"pattern": "^(ring|spilling)$", "apply_to": "quorum_queues", "definition": {"max-length": 1000}},
+            "ring": {"pattern": "^(ring|newest)$", "apply_to": "quorum_queues", "definition": {"max-length": 1000}},
         }
         deploy(brokers, "lowered", policies=policies)
         deploy(brokers, "lowered", policies=policies, queues=lower)
@@ -269,7 +268,7 @@ def test_a_queue_can_have_its_own_delivery_limit_and_keeps_its_caps_and_overflow
         assert found == [2, 4, "unlimited", "unlimited"]
         assert deliveries("eta.newest", {"x-max-length": 2, "x-overflow": "drop-head"}) == 4
         assert send(channel, "eta.newest", 6) == 6
-        declare(channel, "eta.capped", {"x-max-length": 2})
+        declare(channel, "eta.capped", {"x-max-length": 2, "x-dead-letter-exchange": "amq.fanout"})
         assert send(channel, "eta.capped", 6) < 6
         deploy(brokers, "held", queues={"delivery_limit": 1})
         assert deliveries("eta.later") == 2

@@ -14,7 +14,7 @@ from messaging.testing.dynamodb import create_table
 from rabbitmq_ec2.cluster.held_dead_letters import held_dead_letters
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from tests.lab.amqp_client import connected, consume, publish
-from tests.lab.queues.test_queue_semantics import eventually
+from tests.lab.queues.test_queue_semantics import eventually, send
 from tests.lab.terminal import Terminal
 
 COUNT = 10
@@ -63,13 +63,17 @@ def held(lab):
 
 @contextmanager
 def own_dead_lettering(checkouts):
-    """Policies with the team's own dead-letter exchanges. One exchange is missing, so its queue holds the letters."""
+    """Policies with the team's own dead-letter exchanges. One target is full, so its source holds the letters."""
     lab = checkouts.lab()
     for name, definition in POLICIES.items():
         policy = {"pattern": f"^{name}$", "apply-to": "queues", "priority": 7, "definition": definition}
         broker_of(lab.deployment).change("PUT", f"policies/%2F/{name}", policy)
     with administrator(lab) as channel:
         subscribe(channel, "at-most-once")
+        channel.exchange_declare("at-least-once", "fanout", durable=True)
+        channel.queue_declare("full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+        channel.queue_bind("full", "at-least-once")
+        send(channel, "full", 5)
         reject(channel, "at-least-once")
     eventually(lambda: held(lab) == {"at-least-once": COUNT}, 60)
 
@@ -79,6 +83,7 @@ def own_dead_lettering(checkouts):
     assert held(lab) == {"at-least-once": COUNT}
     with administrator(lab) as channel:
         subscribe(channel, "at-least-once")
+        channel.queue_delete("full")
         reject(channel, "at-most-once")
     eventually(lambda: not held(lab), 120)
     for name in POLICIES:

@@ -46,7 +46,7 @@ end.
 class Cluster:
     """Three brokers, each with the plugin of the `old` release or the `new` one."""
 
-    def __init__(self, brokers, directory):
+    def __init__(self, brokers, directory, old=WITHOUT_INHERITANCE):
         self.brokers = brokers
         root = brokers.root
         installed = root / "usr/lib/rabbitmq/plugins" / NAME
@@ -54,7 +54,7 @@ class Cluster:
 
         for number in (1, 2, 3):
             self._stop(number)
-        shutil.copytree(check_out(WITHOUT_INHERITANCE, directory) / "plugin/src", root / "srv/old-sources")
+        shutil.copytree(check_out(old, directory) / "plugin/src", root / "srv/old-sources")
         build_plugin(root / "srv/old-sources", root)
         shutil.copytree(installed, root / "srv/old" / NAME)
 
@@ -139,6 +139,8 @@ def test_a_roll_and_its_rollback_keep_every_letter_that_the_old_release_keeps(tm
             queue(channel, "due")
             queue(channel, "ui.jobs")
             queue(channel, "ui.old", **to("nowhere"))
+            queue(channel, "found", max_length=1, overflow="reject-publish")
+            send(channel, "found", 5)
             queue(channel, "stuck", **to("found"))
         cluster.reject("stuck")
         cluster.expect("ui.jobs", "undefined")
@@ -167,18 +169,19 @@ def test_a_roll_and_its_rollback_keep_every_letter_that_the_old_release_keeps(tm
             cluster.replace(3, "new")
             time.sleep(TICKS)
         cluster.expect("ui.wait", "at_least_once")
-        cluster.expect("ui.old", "at_most_once")
+        cluster.expect("ui.old", "at_least_once")
 
         # A node that is merely down changes nothing.
         require_kept(api, "/", [Change("policies", "covering", covering)])
         brokers.api("PUT", "policies/%2F/covering", covering)
         cluster.replace(3, "new")
         time.sleep(TICKS)
-        cluster.expect("ui.old", "at_most_once")
+        cluster.expect("ui.old", "at_least_once")
         assert {one.name: one.messages for one in held_dead_letters(api, "/")} == {"stuck": 10}
 
         # The changelog's step before a downgrade: an old node can win an election as soon as it has started.
         with brokers.channel() as channel:
+            channel.queue_delete("found")
             queue(channel, "found")
         cluster.take("found", 10)
 

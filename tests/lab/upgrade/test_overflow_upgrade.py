@@ -1,53 +1,76 @@
-"""Queues with their own limit and dead-letter exchange, while nodes of release 0.12 run beside new ones."""
+"""Full queues and held dead letters, while nodes of release 0.13 run beside new ones, and after a rollback."""
+
+import time
 
 import pytest
 
-from tests.lab.queues.test_declarations import REJECT, assert_dead_letters_overflow, assert_rejects, spilling
-from tests.lab.queues.test_queue_semantics import declare, depth, drain, eventually, send
+from rabbitmq_ec2.cluster.held_dead_letters import held_dead_letters
+from tests.lab.queues.test_declarations import assert_dead_letters_overflow, assert_drops_head, spilling
+from tests.lab.queues.test_queue_semantics import declare, depth, drain, eventually, management, send
 from tests.lab.support.brokers import broker_image, plain_brokers
 from tests.lab.teams.test_team_limits import MIB, STREAM, deploy, fill, try_to_deploy
 from tests.lab.upgrade.test_inheritance_upgrade import TICKS, Cluster
+from tests.releases import RELEASES
 
 pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
+RING = {"pattern": "^ring$", "apply-to": "queues", "definition": {"max-length": 3, "overflow": "drop-head"}}
 
-def test_old_nodes_neither_undo_nor_misapply_a_new_queues_overflow(tmp_path):
+
+def hold_letters_and_a_backlog(channel, queue):
+    """Its target is full. Returns the number of ready messages, which is above the queue's limit of 3."""
+    send(channel, f"{queue}.spill", 10)
+    deliveries = []
+    for _ in range(9):
+        assert send(channel, queue) == 1
+        deliveries.append(channel.basic_get(queue)[0].delivery_tag)
+
+    for number, tag in enumerate(deliveries):
+        channel.basic_reject(tag, requeue=number >= 4)
+    eventually(lambda: depth(channel, queue) == 5)
+    return 5
+
+
+def test_neither_an_upgrade_nor_its_rollback_deletes_held_letters_or_a_backlog(tmp_path):
     with plain_brokers(broker_image(), tmp_path, count=3, cluster=18) as brokers:
-        cluster = Cluster(brokers, tmp_path / "old")
+        cluster = Cluster(brokers, tmp_path / "old", RELEASES[12])
         deploy(brokers, "/")
         with brokers.channel(3) as channel:
-            declare(channel, "ui.old", spilling(channel, "ui.old"))
+            declare(channel, "switched", spilling(channel, "switched"))
+            declare(channel, "ring")
+            send(channel, "ring", 20)
+            brokers.api("PUT", "policies/%2F/ring", RING)
             declare(channel, "history", STREAM | {"x-queue-leader-locator": "client-local"})
             fill(channel, "history", 20)
 
-        # The first node sweeps, and is still old.
-        cluster.replace(2, "new")
-        with brokers.channel(2) as channel:
-            for name in ("ui.new", "ui.replaced"):
-                declare(channel, name, spilling(channel, name))
-            cluster.lead(2)
-            channel.connection.sleep(2 * TICKS)
-            assert_dead_letters_overflow(channel, "ui.new")
-            assert_rejects(channel, "ui.old")
-
-        with brokers.channel(3) as channel:
-            declare(channel, "ui.new", spilling(channel, "ui.new"))
-            channel.queue_delete("ui.replaced")
-            declare(channel, "ui.replaced", REJECT)
-            assert_rejects(channel, "ui.replaced")
-
-        # An old leader nacks. The publisher that it has refused is released when the leader and the sweeper are new.
+        # A queue that 0.13 has switched stays so while an old node could lead it.
         cluster.replace(1, "new")
-        with brokers.channel(2) as channel:
-            cluster.lead(3)
+        with brokers.channel(1) as channel:
+            declare(channel, "new", spilling(channel, "new"))
+            declare(channel, "newest", {"x-max-length": 3})
+            cluster.lead(1)
             channel.connection.sleep(TICKS)
-            confirmed = send(channel, "ui.new", 20)
-            assert 3 <= confirmed < 20
+            assert_dead_letters_overflow(channel, "switched")
+            assert_drops_head(channel, "newest")
 
-            cluster.lead(2)
-            eventually(lambda: send(channel, "ui.new"))
-            eventually(lambda: depth(channel, "ui.new.spill") == confirmed + 1 - 3)
-            assert drain(channel, "ui.new.spill") + drain(channel, "ui.new") == [*range(confirmed), 0]
-
+        cluster.replace(2, "new")
+        cluster.replace(3, "new")
+        cluster.expect("switched", "at_least_once")
         [problem] = try_to_deploy(brokers, "/", queues={"max_stream_bytes": MIB})
         assert "history holds 20" in problem.text
+
+        full = {"pattern": "spill$", "apply-to": "queues", "definition": {"max-length": 1}}
+        brokers.api("PUT", "policies/%2F/full", full)
+        with brokers.channel(1) as channel:
+            backlogs = {queue: hold_letters_and_a_backlog(channel, queue) for queue in ("switched", "new")}
+
+        cluster.replace(3, "old")
+        cluster.lead(3)
+        time.sleep(TICKS)
+        for queue in backlogs:
+            cluster.expect(queue, "at_least_once")
+        held = {one.name: one.messages for one in held_dead_letters(management(brokers), "/")}
+        assert held == {"switched": 4, "new": 4}
+        with brokers.channel(3) as channel:
+            assert {queue: depth(channel, queue) for queue in backlogs} == backlogs
+            assert drain(channel, "ring") == list(range(20))

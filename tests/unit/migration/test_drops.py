@@ -19,7 +19,7 @@ DROPPING = [
     ({"max_length": LENGTH + 1, "overflow": "drop-head"}, f"max-length {LENGTH + 1} -> {LENGTH}"),
     ({"max_length_bytes": BYTES + 1, "overflow": "drop-head"}, f"max-length-bytes {BYTES + 1} -> {BYTES}"),
     ({"max_length_bytes": 1024**3, "overflow": "drop-head"}, f"max-length unset -> {LENGTH}"),
-    ({"max_length": LENGTH + 1, "dead_letter_exchange": "amq.topic"}, f"max-length {LENGTH + 1} -> {LENGTH}"),
+    ({"max_length_bytes": 1024**3}, f"max-length unset -> {LENGTH}"),
     ({"queue_type": "stream"}, "max-length-bytes unset -> "),
 ]
 
@@ -28,6 +28,7 @@ KEEPING = [
     {"max_length": 500, "overflow": "drop-head"},
     {"max_length_bytes": 1024**2, "overflow": "drop-head"},
     {"max_length": LENGTH, "max_length_bytes": BYTES, "overflow": "drop-head"},
+    {"max_length": 500},
     {"max_length": LENGTH + 1},
     {"max_length": LENGTH + 1, "overflow": "reject-publish"},
     {"queue_type": "quorum", "delivery_limit": 100},
@@ -139,13 +140,24 @@ def findings(arguments, *, is_source_ours=False):
     return [finding.what for finding in world.findings()]
 
 
-def test_preflight_says_that_a_queue_will_dead_letter_its_overflow_only_where_the_source_may_nack():
-    arguments = {"max_length": 10, "dead_letter_exchange": "overflow"}
+def test_preflight_says_that_a_queue_will_drop_its_head_only_where_the_source_may_nack():
+    arguments = {"max_length": 10}
     assert findings(arguments) == []
 
     [finding] = findings(arguments, is_source_ours=True)
-    assert "dead-letters its oldest messages" in finding
+    assert "drops its oldest messages" in finding
     assert findings(arguments | {"overflow": "reject-publish"}, is_source_ours=True) == []
+
+
+def test_preflight_says_that_a_queue_with_a_limit_and_an_exchange_will_nack():
+    [finding] = findings({"max_length": 10, "dead_letter_exchange": "overflow"})
+    assert 'overflow "drop-head" -> "reject-publish"' in finding
+
+
+def test_a_stream_with_only_an_age_cannot_be_accepted(topology):
+    result, missing = topology({"queue_type": "stream", "max_age": "30D"}, accept_drops=("billing",))
+    assert (result.exit_code, missing) == (1, [])
+    assert "a policy with max-length-bytes" in " ".join((result.stdout + result.stderr).split())
 
 
 def test_an_overflow_that_the_target_refuses_is_announced_and_not_copied():

@@ -69,26 +69,8 @@ def test_a_policy_without_an_exchange_may_cover_held_letters_only_if_every_node_
         held_dead_letters.require_kept(Broker(request), "shop", [held_dead_letters.Change("policies", "ui", policy)])
 
 
-@pytest.mark.parametrize(("arguments", "is_refused"), [({"x-max-length": 100}, True), ({}, False)])
-def test_a_queue_that_would_dead_letter_its_overflow_keeps_the_policy_that_holds_its_letters(arguments, is_refused):
-    holding = {"name": "own", "pattern": "^jobs", "definition": {"dead-letter-strategy": "at-least-once"}}
-
-    def request(_method, path, **_):
-        bodies = {
-            "held-dead-letters": [{"vhost": "shop", "name": "jobs", "messages": 3, "seconds": 60}],
-            "queues": [{"name": "jobs", "arguments": {"x-dead-letter-exchange": "failed", **arguments}}],
-            "policies": [holding, *({"name": name, **policy} for name, policy in limits.policies().items())],
-            "operator-policies": [{"name": "cap", "pattern": ".*", "definition": {"overflow": "reject-publish"}}],
-            "plugin-status": [],
-        }
-        return Answer(200, bodies[path.split("/")[2]])
-
-    with pytest.raises(Rejected, match="queue jobs") if is_refused else nullcontext():
-        held_dead_letters.require_kept(Broker(request), "shop", [held_dead_letters.Change("policies", "own", None)])
-
-
-@pytest.mark.parametrize(("overflow", "is_refused"), [({"overflow": "drop-head"}, True), ({}, False)])
-def test_a_policys_limit_deletes_held_letters_only_with_drop_head(overflow, is_refused):
+@pytest.mark.parametrize(("kind", "is_refused"), [("operator-policies", True), ("policies", False)])
+def test_only_an_operators_drop_head_deletes_held_letters(kind, is_refused):
     def request(_method, path, **_):
         bodies = {
             "held-dead-letters": [{"vhost": "shop", "name": "jobs", "messages": 3, "seconds": 60}],
@@ -100,6 +82,6 @@ def test_a_policys_limit_deletes_held_letters_only_with_drop_head(overflow, is_r
         return Answer(200, bodies[path.split("/")[2]])
 
     merged = limits.policies()[limits.QUORUM_QUEUES]["definition"]
-    policy = {"pattern": "^jobs", "definition": {**merged, "max-length": 100, **overflow}}
+    policy = {"pattern": "^jobs", "priority": 1, "definition": {**merged, "max-length": 100, "overflow": "drop-head"}}
     with pytest.raises(Rejected, match="queue jobs") if is_refused else nullcontext():
-        held_dead_letters.require_kept(Broker(request), "shop", [held_dead_letters.Change("policies", "own", policy)])
+        held_dead_letters.require_kept(Broker(request), "shop", [held_dead_letters.Change(kind, "own", policy)])

@@ -315,7 +315,7 @@ def unavailable_queue(team, service):
 def refused_messages(team, service):
     service.start()
     with team.channel() as channel, suppress(pika.exceptions.NackError):
-        channel.queue_declare("full", durable=True, arguments={"x-max-length": 1})
+        channel.queue_declare("full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
         for job in numbered("ok", 10):
             channel.basic_publish("", "full", job)
 

@@ -64,6 +64,28 @@ def fill(case, _worker):
         case.publishers[0].publish()
 
 
+def burst(case, _worker):
+    case.unconfirmed.burst(case.rng.choice([1, LENGTH, 10 * LENGTH]))
+
+
+def tap(case, _worker):
+    if case.tap.queue:
+        case.tap.leave()
+    else:
+        case.tap.join()
+
+
+def restart(case):
+    """The queue holds messages and dead letters meanwhile. Its consumers leave first, as in a planned stop."""
+    for worker in case.workers:
+        worker.close()
+    wait_until(lambda: case.declare().consumer_count == 0, lambda: f"a consumer remains: {case.declare()}")
+
+    case.note("the queue restarts")
+    case.team.restart(case.queue)
+    case.restarts += 1
+
+
 def transact(case, worker):
     client = case.rng.choice([worker, case.publishers[1]])
     published = _send_to_both_queues(case, client)
@@ -233,6 +255,8 @@ def _weights(case):
         acknowledge_late: 1.5 * case.has("timeout"),
         purge: 0.7 * case.has("purge"),
         move_leader: 1.5 * case.has("moving_leader"),
+        burst: 3 * case.has("unconfirmed"),
+        tap: 3 * case.has("taps"),
         cancel: 2,
         close: 1,
         crash: 1,
@@ -261,4 +285,6 @@ def act(case):
         finish_batch(case, case.workers[1])
     if not case.has("policy", "no", "constant"):
         change_policy(case, case.workers[0])
+    if case.has("restart"):
+        restart(case)
     _random_steps(case, script)

@@ -5,11 +5,11 @@ import time
 
 from pika.spec import Queue
 
-from rabbitmq_ec2.cluster.limits import DEAD_LETTER, QUORUM_QUEUES, operator_policies
-from tests.lab.queues.combinations.clients import Client
+from rabbitmq_ec2.cluster.limits import QUORUM_QUEUES, operator_policies
+from tests.lab.queues.combinations.clients import Client, Tap, UnconfirmedPublisher
 from tests.lab.queues.combinations.features import FEATURES
 from tests.lab.queues.combinations.ledger import Ledger
-from tests.lab.queues.combinations.team import DEAD_ENDS, LIMITS
+from tests.lab.queues.combinations.team import LIMITS
 from tests.lab.queues.combinations.wire import Wire
 from tests.lab.support.brokers import AMQP
 
@@ -47,6 +47,7 @@ class Case:
 
         self.ledger = Ledger(queue)
         self.leader_moves = 0
+        self.restarts = 0
         self.history = []
         self.fault = ""
         self._started = time.monotonic()
@@ -81,13 +82,21 @@ class Case:
         self.admin = self.connect()
         self.admin.open_channel()
         self.declare()
-        for exchange in DEAD_ENDS:
-            self.admin.call(Queue.Unbind(queue=DEAD_LETTER, exchange=exchange))
         for exchange in ("later", "shared", "self"):
             self.admin.call(Queue.Bind(queue=self.queue, exchange=exchange, routing_key=self.queue))
 
         self.publishers = [Client(self, "P", transactional=False), Client(self, "Q", transactional=self.has("tx"))]
         self.workers = [Client(self, name, transactional=self.has("tx")) for name in "ABC"]
+        self.unconfirmed = UnconfirmedPublisher(self)
+        self.tap = Tap(self)
+
+    def drops_head(self):
+        """After the change of policy (docs/queues.md, "Full queues")."""
+        if self.has("policy", "operator"):
+            return self.has("drop_head")
+
+        has_only_a_limit = self.has("policy", "no") and self.has("limit") and not self.has("dlx")
+        return self.has("drop_head") or self.has("policy_drop_head") or has_only_a_limit
 
     def declare(self):
         """Returns the numbers of ready messages and consumers."""
@@ -95,8 +104,6 @@ class Case:
         arguments = {key: value for key, value in settings.items() if key.startswith("x-")}
         if self.has("policy", "no", "operator"):
             arguments |= {f"x-{key}": value for key, value in _policy_keys(settings).items()}
-        if self.ever_has("dlx", "at-most-once"):  # or a full queue would drop its head, which is another feature
-            arguments.setdefault("x-overflow", "reject-publish")
         return self.admin.call(Queue.Declare(queue=self.queue, durable=True, arguments=arguments))
 
     def consumers(self):
@@ -104,7 +111,6 @@ class Case:
 
     def change_policy(self):
         self.note("the policy changes to", self.after)
-        self._excuse_unroutable()
         self.phase = self.after
         if self.has("policy", "operator"):
             caps = operator_policies(LIMITS)[QUORUM_QUEUES]["definition"]
@@ -115,20 +121,14 @@ class Case:
         else:
             self._set_policy()
 
-        # docs/queues.md, "Changes that delete held dead letters"
+        # docs/queues.md, "Changes that delete held dead letters". A regular policy's drop-head is none of them.
         if _is_at_most_once(self.after) and not _is_at_most_once(self.before):
             self.ledger.excuse_outstanding()
 
     def release_dead_letters(self):
-        self._excuse_unroutable()
+        """Removes the targets that can stay full: a tap, and a queue that its own waiting letters fill."""
+        self.tap.leave()
         self.admin.call(Queue.Unbind(queue=self.queue, exchange="self", routing_key=self.queue))
-        for exchange in DEAD_ENDS:
-            self.admin.call(Queue.Bind(queue=DEAD_LETTER, exchange=exchange))
-
-    def _excuse_unroutable(self):
-        # docs/queues.md, "Keep the newest messages"
-        if self.has("drop_head") and self.has("dlx", "unroutable"):
-            self.ledger.excuse_outstanding()
 
     def _set_policy(self):
         self.team.set_policy(self.queue, self.phase.policy_base() | _policy_keys(self.phase.settings()))

@@ -4,11 +4,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import count
 
-from pika.spec import Basic, BasicProperties, Channel, Confirm, Tx
+from pika.spec import Basic, BasicProperties, Channel, Confirm, Queue, Tx
 
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER
 from tests.lab.queues.combinations.features import BODY, LAPS
-from tests.lab.queues.combinations.team import SECOND, SUBSCRIBER
+from tests.lab.queues.combinations.team import SECOND, SUBSCRIBER, TAPPED
 from tests.lab.queues.combinations.wire import ChannelClosedError, ConnectionClosedError
 
 ROLLED_BACK = "transaction rolled back"
@@ -258,6 +258,54 @@ class Client:
             ledger.acknowledged[message] += 1
         else:
             self.held[method.delivery_tag] = message
+
+
+class UnconfirmedPublisher:
+    """Awaits no confirms. The broker has to keep each message that it does not return."""
+
+    def __init__(self, case):
+        self.case = case
+        self.wire = case.connect(self._receive)
+        self.wire.open_channel()
+
+    def burst(self, size):
+        for _ in range(size):
+            message = self.case.ledger.new_message()
+            self.case.note("U publishes", message)
+            self.case.ledger.confirmed.add(message)
+            properties = BasicProperties(delivery_mode=2, message_id=message)
+            self.wire.publish("", self.case.queue, BODY, properties, mandatory=True)
+        self.wire.sync()
+
+    def _receive(self, _method, properties):
+        self.case.note("U gets back", properties.message_id)
+        self.case.ledger.confirmed.remove(properties.message_id)
+        self.case.ledger.refused.add(properties.message_id)
+
+
+class Tap:
+    """A temporary queue on the dead-letter exchanges. A full one makes their letters wait until it leaves."""
+
+    def __init__(self, case):
+        self.case = case
+        self.wire = case.connect()
+        self.wire.open_channel()
+        self.queue = ""
+
+    def join(self):
+        arguments = {"x-max-length": 0, "x-overflow": "reject-publish"} if self.case.has("taps", "full") else {}
+        self.queue = self.wire.call(Queue.Declare(exclusive=True, arguments=arguments)).queue
+        for exchange in TAPPED:
+            self.wire.call(Queue.Bind(queue=self.queue, exchange=exchange))
+
+    def leave(self):
+        if not self.queue:
+            return
+
+        unbinding = [Queue.Unbind(queue=self.queue, exchange=exchange) for exchange in TAPPED]
+        for method in self.case.rng.choice([unbinding, [Queue.Delete(queue=self.queue)]]):
+            self.wire.call(method)
+        self.queue = ""
 
 
 class Collector:

@@ -32,6 +32,7 @@ UNRELATED = {"queue-leader-locator": "balanced"}
 FEATURES = {
     "limit": {"no": {}, "length": {"max-length": LENGTH}, "bytes": {"max-length-bytes": LENGTH * len(BODY) + 100}},
     "drop_head": {"no": {}, "yes": {"x-overflow": "drop-head"}},
+    "policy_drop_head": {"no": {}, "yes": {"overflow": "drop-head"}},
     "ttl": {"no": {}, "queue": {"message-ttl": 1500}, "message": {}},
     "expires": {"no": {}, "yes": {"expires": 3_600_000}},
     "priority": {"no": {}, "queue": {"x-max-priority": 10}, "message": {}},
@@ -43,7 +44,7 @@ FEATURES = {
         "no": {},
         "at-least-once": _to("dead"),
         "at-most-once": _to("dead", "at-most-once"),
-        "unroutable": _to("unroutable-for-now"),
+        "unroutable": _to("unbound"),
         "loop": _to("loop"),
         "long-loop": _to("long-loop"),
         "self": _to("self"),
@@ -62,6 +63,9 @@ FEATURES = {
     "delayed_exchange": _behaviors("no", "yes"),
     "purge": _behaviors("no", "yes"),
     "moving_leader": _behaviors("no", "yes"),
+    "unconfirmed": _behaviors("no", "yes"),  # a further publisher sends bursts with `mandatory` and without confirms
+    "taps": _behaviors("no", "healthy", "full"),  # temporary queues come and go on the dead-letter exchanges
+    "restart": _behaviors("no", "yes"),  # all replicas of the queue, halfway
 }
 """Each value has the queue's settings: policy keys, or with `x-` what only an argument can set.
 

@@ -1,11 +1,11 @@
-"""What no client can do: read the queues' current counters, and move a leader.
+"""What no client can do: read the queues' current counters, move a leader, and restart replicas.
 
-A process in the first broker does both, because `Brokers.evaluate` takes many seconds on a busy machine.
+A process in the first broker does that, because `Brokers.evaluate` takes many seconds on a busy machine.
 """
 
 import socket
 
-from tests.lab.queues.combinations.wire import PATIENCE
+from tests.lab.queues.combinations.wire import PATIENCE, wait_until
 
 SERVER = """
 Keys = [num_messages, num_ready_messages, num_checked_out, num_delayed_messages, num_discarded, num_discard_checked_out,
@@ -22,6 +22,15 @@ Answer = fun
         Queues = rabbit_amqqueue:list(VHost),
         Twice = Queues ++ Queues, % A message can move to a queue that was just read.
         lists:usort([{element(4, amqqueue:get_name(Q)), Found} || Q <- Twice, Found <- [Read(Q)], Found =/= []]);
+    ([<<"overflow">>, VHost, Name]) ->
+        {ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(VHost, queue, Name)),
+        {ok, #{config := #{overflow_strategy := Overflow}}} = quorum_compat_queue:query(Q, overview),
+        Overflow;
+    ([<<"restart">>, VHost, Name]) ->
+        {ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(VHost, queue, Name)),
+        {ok, Members, _} = ra:members(amqqueue:get_pid(Q), 60000),
+        _ = [ra:Action(quorum_queues, Member) || Action <- [stop_server, restart_server], Member <- Members],
+        element(1, ra:members(Members, 60000));
     ([<<"move">>, VHost, Name, Follower]) ->
         {ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(VHost, queue, Name)),
         {ok, Members, Leader} = ra:members(amqqueue:get_pid(Q), 60000),
@@ -47,6 +56,12 @@ class Replicas:
     def contents(self, vhost):
         """The counters of all queues that are not 0, as text. The management API's would be seconds old."""
         return self._ask(f"contents {vhost}").removeprefix("[]")
+
+    def overflow(self, vhost, queue):
+        return self._ask(f"overflow {vhost} {queue}")
+
+    def restart(self, vhost, queue):
+        wait_until(lambda: self._ask(f"restart {vhost} {queue}") == "ok", lambda: "the restarted queue has no leader")
 
     def move_leader(self, vhost, queue, follower):
         """Ra's answer. It can refuse while that follower, 1 or 2, is behind."""

@@ -18,8 +18,8 @@ SECOND = "second"
 """The other queue that transactions publish to."""
 SUBSCRIBER = "subscriber"
 """A healthy queue on the exchange `shared`, through which retry loops return."""
-DEAD_ENDS = ("unroutable-for-now", "self")
-"""Exchanges whose dead letters can stay in their queue, until the end of a case binds `dead-letter` to them."""
+TAPPED = ("dead", "shared", "loop")
+"""Dead-letter exchanges that have a lasting queue, so that a letter does not end in a temporary one alone."""
 
 WAIT_QUEUES = {"loop": "shared", "long-loop": "second-wait", "second-wait": "shared"}
 """Each has an exchange of its own name, and dead-letters to this one."""
@@ -47,7 +47,7 @@ class Team:
     def declare_surroundings(self):
         with self.brokers.channel(vhost=self.vhost) as channel:
             channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "direct"})
-            for exchange in ("dead", "shared", *WAIT_QUEUES, *DEAD_ENDS):
+            for exchange in ("dead", "shared", "unbound", "self", *WAIT_QUEUES):
                 channel.exchange_declare(exchange, "fanout", durable=True)
 
             for queue, target in WAIT_QUEUES.items():
@@ -77,6 +77,12 @@ class Team:
 
     def contents(self):
         return self.replicas.contents(self.vhost)
+
+    def drops_head(self, queue):
+        return self.replicas.overflow(self.vhost, queue) == "drop_head"
+
+    def restart(self, queue):
+        self.replicas.restart(self.vhost, queue)
 
     def move_leader(self, queue, follower):
         return self.replicas.move_leader(self.vhost, queue, follower)

@@ -11,7 +11,7 @@ from pika import frame, spec
 PATIENCE = 90
 """Seconds for anything that must happen. The broker's slowest retry, of a delayed message, takes 32."""
 
-UNSOLICITED = (spec.Basic.Deliver, spec.Basic.Cancel)
+UNSOLICITED = (spec.Basic.Deliver, spec.Basic.Return, spec.Basic.Cancel)
 
 
 class ChannelClosedError(Exception):
@@ -59,8 +59,8 @@ class Wire:
     def send(self, *methods):
         self._socket.sendall(b"".join(frame.Method(self._channel, method).marshal() for method in methods))
 
-    def publish(self, exchange, key, body, properties):
-        self.send(spec.Basic.Publish(exchange=exchange, routing_key=key))
+    def publish(self, exchange, key, body, properties, *, mandatory=False):
+        self.send(spec.Basic.Publish(exchange=exchange, routing_key=key, mandatory=mandatory))
         self._socket.sendall(
             frame.Header(self._channel, len(body), properties).marshal() + frame.Body(self._channel, body).marshal()
         )

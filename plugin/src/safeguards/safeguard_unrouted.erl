@@ -1,0 +1,71 @@
+%% Keeps a dead letter in `dead-letter` if its exchange is missing, has no route for it, or leads only into a cycle.
+%%
+%% This moves at-most-once letters, which no queue could hold meanwhile. safeguard_held_letters moves the others.
+-module(safeguard_unrouted).
+-include_lib("rabbit_common/include/rabbit.hrl").
+-export([dead_letter_publish/6, with_dlx/4, publish/2, targets/1, last_resort/1, is_will/1]).
+
+%% DEAD_LETTER, DISCARD and QUORUM_QUEUES, rabbitmq_ec2/cluster/limits.py
+-define(DEAD_LETTER, <<"dead-letter">>).
+-define(DISCARD, <<"dead-letter.discard">>).
+-define(DEFAULT_POLICY, <<"quorum-queues">>).
+%% A key of the process dictionary, because RabbitMQ does not pass a letter's queue to detect_cycles/3.
+-define(SOURCE, {?MODULE, source}).
+
+-type targets() :: {Cycles :: list(), Targets :: list()}.
+
+%% For a quorum queue.
+-spec dead_letter_publish(fun(), rabbit_exchange:name(), term(), rabbit_amqqueue:name(), atom(), list()) -> term().
+dead_letter_publish(Publish, XName, Key, QName, Reason, Msgs) -> Publish(present(XName), Key, QName, Reason, Msgs).
+
+%% For a classic queue.
+-spec with_dlx(fun(), rabbit_exchange:name() | undefined, fun(), fun()) -> term().
+with_dlx(With, XName, Found, Missing) -> With(present(XName), Found, Missing).
+
+present(#resource{} = XName) ->
+    case rabbit_exchange:lookup(XName) of
+        {ok, _} -> XName;
+        _ -> XName#resource{name = keeper(XName)}
+    end;
+present(None) ->
+    None.
+
+%% Runs Publish() for an at-most-once dead letter of this queue.
+-spec publish(fun(() -> ok), rabbit_amqqueue:name()) -> ok.
+publish(Publish, QName) ->
+    put(?SOURCE, QName),
+    try Publish() after erase(?SOURCE) end.
+
+%% Takes the result of detect_cycles/3. The default exchange also routes to a queue that does not exist.
+-spec targets(targets()) -> targets().
+targets({_, Targets} = Detected) ->
+    maybe
+        #resource{} = QName ?= get(?SOURCE),
+        [] ?= rabbit_db_queue:get_targets(Targets),
+        {[], [last_resort(QName)]}
+    else
+        _ -> Detected
+    end.
+
+%% The queue for this one's letters without a route.
+-spec last_resort(rabbit_amqqueue:name()) -> rabbit_amqqueue:name().
+last_resort(QName) ->
+    case is_will(QName) of
+        true -> QName#resource{name = ?DISCARD};
+        false -> QName#resource{name = keeper(QName)}
+    end.
+
+%% A delayed MQTT will is a dead letter of such a queue, and is only for the subscribers of that moment.
+-spec is_will(rabbit_amqqueue:name()) -> boolean().
+is_will(#resource{name = <<"mqtt-will-", _/binary>>}) -> true;
+is_will(_) -> false.
+
+%% The name of an exchange and its queue. `dead_lettering: false` puts the second into the cluster's policy.
+keeper(#resource{virtual_host = VHost}) ->
+    maybe
+        [_ | _] = Policy ?= rabbit_policy:lookup(VHost, ?DEFAULT_POLICY),
+        #{<<"dead-letter-exchange">> := ?DISCARD} ?= rabbit_data_coercion:to_map(proplists:get_value(definition, Policy)),
+        ?DISCARD
+    else
+        _ -> ?DEAD_LETTER
+    end.
