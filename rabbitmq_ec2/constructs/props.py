@@ -235,6 +235,7 @@ class MonitoredQueueProps(TypedDict, total=False):
 
     max_depth: int | None
     min_consumers: int | None
+    max_dropped: int | None
     minutes: int | Duration
 
 

@@ -35,9 +35,14 @@ def queue_alarms(
         for metric, sign, limit, what in (
             (names.QUEUE_DEPTH, ">", limits.max_depth, f"more than {limits.max_depth} messages"),
             (names.QUEUE_CONSUMERS, "<", limits.min_consumers, f"too few consumers (minimum {limits.min_consumers})"),
+            (names.QUEUE_DROPPED, ">", limits.max_dropped, f"dropped over {limits.max_dropped} messages while full"),
         ):
             if limit is None:
                 continue
+
+            # That metric covers five minutes already, and is missing while nothing is dropped.
+            is_dropped = metric == names.QUEUE_DROPPED
+            missing = cloudwatch.TreatMissingData.NOT_BREACHING if is_dropped else cloudwatch.TreatMissingData.IGNORE
             unique = f"{metric}-{_digest(vhost, queue)}"
             alarm = cloudwatch.Alarm(
                 scope,
@@ -48,8 +53,8 @@ def queue_alarms(
                 metric=measures.queue(metric, vhost, queue),
                 comparison_operator=COMPARISONS[sign],
                 threshold=limit,
-                evaluation_periods=limits.minutes,
-                treat_missing_data=cloudwatch.TreatMissingData.IGNORE,  # an outage has the cluster's own alarms
+                evaluation_periods=1 if is_dropped else limits.minutes,
+                treat_missing_data=missing,  # an outage has the cluster's own alarms
             )
             for action in map(actions.SnsAction, topics):
                 alarm.add_alarm_action(action)

@@ -19,6 +19,13 @@ class MonitoredQueue(Section):
     min_consumers: int | None = Field(
         default=None, ge=1, le=100_000, description="Alarm below this many consumers, 1 to 100,000."
     )
+    max_dropped: int | None = Field(
+        default=None,
+        ge=0,
+        le=100_000_000,
+        description="Alarm at once above this many unconfirmed messages that the full queue has dropped in five "
+        "minutes, 0 to 100,000,000.",
+    )
     minutes: int = Field(
         default=5,
         ge=1,
@@ -32,7 +39,7 @@ class QueueMonitoring(Section):
 
     queues: dict[str, MonitoredQueue] = Field(
         default_factory=dict,
-        description="Queues that publish QueueDepth and QueueConsumers, by exact name; `{}` adds no alarm.",
+        description="Queues that publish metrics such as QueueDepth, by exact name; `{}` adds no alarm.",
     )
     recipients: Annotated[tuple[EmailAddress, ...], AsTuple] = Field(
         default=(), description="Email addresses for these alarms. Each must confirm its subscription."
@@ -44,4 +51,7 @@ class QueueMonitoring(Section):
     @property
     def alarm_count(self) -> int:
         """One for each threshold."""
-        return sum(limit is not None for one in self.queues.values() for limit in (one.max_depth, one.min_consumers))
+        limits = [
+            limit for one in self.queues.values() for limit in (one.max_depth, one.min_consumers, one.max_dropped)
+        ]
+        return sum(limit is not None for limit in limits)

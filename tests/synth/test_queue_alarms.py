@@ -40,6 +40,18 @@ def test_workers_scale_on_a_queue_and_each_team_gets_only_its_own_alarms():
     assert mailed["AlarmName"] != paged["AlarmName"]
 
 
+def test_a_team_is_alarmed_at_the_first_dropped_message_until_the_metric_ends():
+    stack = new_stack()
+    monitoring = {"queues": {"jobs": {"max_dropped": 0}}, "recipients": ["a@example.com"]}
+    RabbitMqCluster(
+        stack, "Broker", vpc=imported_vpc(stack), virtual_hosts={"a": {"owner": "a", "monitoring": monitoring}}
+    )
+
+    [alarm] = of_type(template_of(stack), "CloudWatch::Alarm", "BrokerMonitoringTeam").values()
+    keys = ("MetricName", "Threshold", "EvaluationPeriods", "TreatMissingData")
+    assert [alarm[key] for key in keys] == ["QueueDropped", 0, 1, "notBreaching"]
+
+
 def test_the_messenger_recipe_mails_the_team_about_one_failed_job():
     settings = (token.content for token in tokens(PROJECT / "docs/frameworks.md") if token.info == "yaml")
     [environment] = (text for text in settings if "dead-letter.discard" in text)

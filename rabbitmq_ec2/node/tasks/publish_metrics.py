@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from rabbitmq_ec2.cluster import metric_names as names
+from rabbitmq_ec2.cluster.dropped_messages import dropped_messages
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.node.host import Host
 from rabbitmq_ec2.node.metrics.common import CommonMetrics
@@ -52,10 +53,25 @@ class PublishMetrics:
             yield _datum(name, value, names.OF_CLUSTER[name], cluster)
         for rank, messages in enumerate(longest, 1):
             yield _datum(names.LONGEST_QUEUE, messages, "Count", {**cluster, names.RANK: str(rank)})
-        for queue in self._common.monitored_queues():
+
+        monitored = self._common.monitored_queues()
+        dropped = self._dropped() if monitored else {}
+        for queue in monitored:
             dimensions = {**cluster, names.VIRTUAL_HOST: queue.vhost, names.QUEUE: queue.name}
             yield _datum(names.QUEUE_DEPTH, queue.messages, "Count", dimensions)
             yield _datum(names.QUEUE_CONSUMERS, queue.consumers, "Count", dimensions)
+            if count := dropped.get((queue.vhost, queue.name)):
+                yield _datum(names.QUEUE_DROPPED, count, "Count", dimensions)
+
+    def _dropped(self) -> dict[tuple[str, str], int]:
+        """By virtual host and queue. Empty if the broker does not answer."""
+        try:
+            nodes = self._host.broker("administrator").plugin_status()
+        except NotYet as error:
+            self._host.task_failures.tolerate(error)
+            return {}
+
+        return {(one.vhost, one.name): one.last_minutes for one in dropped_messages(nodes)}
 
     def _resource_alarms(self) -> list[tuple[str, str]] | None:
         """None if the broker does not answer."""

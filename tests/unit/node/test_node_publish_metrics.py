@@ -126,11 +126,14 @@ def test_listed_queues_are_sent_by_their_leader_and_deleted_ones_as_zero(world, 
     consumers = 'rabbitmq_detailed_queue_consumers{vhost="/",queue="%s"} 3\n'
     world.loopback.on("GET /metrics/detailed", SIZES + consumers % "orders" + consumers % "moved")
     world.loopback.on("GET /api/queues", [queue("orders"), queue("moved", NODES[1])])
+    dropped = [{"vhost": "/", "name": name, "last_hour": 9, "last_minutes": 2} for name in ("orders", "moved", "other")]
+    world.loopback.on("GET /api/plugin-status", [{"dropped_messages": dropped}, {"dropped_messages": dropped}, {}])
     publish()
     data = [one for one in world.cloudwatch.calls[-1][1]["MetricData"] if len(one["Dimensions"]) == 3]
     assert [(one["Dimensions"][2]["Value"], one["MetricName"], one["Value"]) for one in data] == [
         ("orders", "QueueDepth", 34),
         ("orders", "QueueConsumers", 3),
+        ("orders", "QueueDropped", 4),
         ("deleted", "QueueDepth", 0),
         ("deleted", "QueueConsumers", 0),
     ]
