@@ -19,9 +19,6 @@
 %% published then, and dropped if it was accepted earlier.
 -define(RETURN_ABOVE, 0.5).
 -define(DROP_ABOVE, 0.8).
-%% Milliseconds for the answer of that queue, and for which a process remembers it.
--define(TIMEOUT, 1000).
--define(FRESH, 100).
 
 -type target() :: {rabbit_amqqueue:name(), map()}.
 
@@ -82,33 +79,7 @@ is_lasting(_) -> false.
 is_returned(DelayQueue, Msg) ->
     mc:get_annotation(?MANDATORY, Msg) =:= ?REASON andalso used_share(DelayQueue) >= ?RETURN_ABOVE.
 
-used_share(DelayQueue) ->
-    Unroutable = DelayQueue#resource{name = ?UNROUTABLE},
-    Now = erlang:monotonic_time(millisecond),
-
-    case get({?MODULE, Unroutable}) of
-        {At, Share} when Now - At < ?FRESH -> Share;
-        _ ->
-            Share = measure(Unroutable),
-            put({?MODULE, Unroutable}, {erlang:monotonic_time(millisecond), Share}),
-            Share
-    end.
-
-%% The local replica answers at once, even without a leader.
-measure(QName) ->
-    maybe
-        {ok, Q} ?= quorum_compat_queue:lookup(QName),
-        {Ra, _} = amqqueue:get_pid(Q),
-        {ok, _, #{config := Config} = Overview} ?= quorum_compat_queue:ask({Ra, node()}, overview, [], ?TIMEOUT),
-
-        #{<<"max-length">> := Messages, <<"max-length-bytes">> := Bytes} = queue_settings:sizes(Overview),
-        max(share(Messages, map_get(max_length, Config)), share(Bytes, map_get(max_bytes, Config)))
-    else
-        _ -> 0
-    end.
-
-share(_, undefined) -> 0;
-share(Amount, Limit) -> Amount / max(Limit, 1).
+used_share(DelayQueue) -> queue_fullness:recent(DelayQueue#resource{name = ?UNROUTABLE}).
 
 -spec unmark(mc:state()) -> mc:state().
 unmark(Msg) -> element(2, mc:take_annotation(?MANDATORY, Msg)).

@@ -9,7 +9,7 @@
 
 %% It routes inside the queue's own process. The message is lost with or without this guard, but the queue survives.
 publish(Publish, Msg, Reason, Exchange, Key, QName) ->
-    try safeguard_unrouted:publish(fun() -> Publish(Msg, Reason, Exchange, Key, QName) end, QName)
+    try safeguard_unrouted:publish(fun() -> Publish(Msg, Reason, Exchange, Key, QName) end, QName, Reason)
     catch Class:Error:Stack when Class =/= throw ->
         plugin_parts:report("~ts dropped an at-most-once dead letter: ~0p",
                                       [rabbit_misc:rs(QName), message_backup_reader:cause(Error, Stack)]),

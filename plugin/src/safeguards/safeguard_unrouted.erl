@@ -1,16 +1,21 @@
 %% Keeps a dead letter in `dead-letter` if its exchange is missing, has no route for it, or leads only into a cycle.
 %%
 %% This moves at-most-once letters, which no queue could hold meanwhile. safeguard_held_letters moves the others.
+%% They are stored whatever the limit of `dead-letter`, so those that their queue meant to drop get only half of it.
 -module(safeguard_unrouted).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([dead_letter_publish/6, with_dlx/4, publish/2, targets/1, last_resort/1, is_will/1]).
+-export([dead_letter_publish/6, with_dlx/4, publish/3, targets/1, last_resort/1, is_will/1]).
 
 %% DEAD_LETTER, DISCARD and QUORUM_QUEUES, rabbitmq_ec2/cluster/limits.py
 -define(DEAD_LETTER, <<"dead-letter">>).
 -define(DISCARD, <<"dead-letter.discard">>).
 -define(DEFAULT_POLICY, <<"quorum-queues">>).
-%% A key of the process dictionary, because RabbitMQ does not pass a letter's queue to detect_cycles/3.
+%% Keys of the process dictionary, because RabbitMQ passes neither a letter's queue nor its exchange to detect_cycles/3.
 -define(SOURCE, {?MODULE, source}).
+-define(IS_MISSING, unrouted_exchange_is_missing).
+%% DISCARD_REASONS, and the share of `dead-letter` that they may fill.
+-define(DISCARD_REASONS, [expired, maxlen]).
+-define(SHARE, 0.5).
 
 -type targets() :: {Cycles :: list(), Targets :: list()}.
 
@@ -22,29 +27,38 @@ dead_letter_publish(Publish, XName, Key, QName, Reason, Msgs) -> Publish(present
 -spec with_dlx(fun(), rabbit_exchange:name() | undefined, fun(), fun()) -> term().
 with_dlx(With, XName, Found, Missing) -> With(present(XName), Found, Missing).
 
+%% RabbitMQ drops a letter at once if its exchange is missing.
 present(#resource{} = XName) ->
     case rabbit_exchange:lookup(XName) of
-        {ok, _} -> XName;
-        _ -> XName#resource{name = keeper(XName)}
+        {ok, _} -> put(?IS_MISSING, false), XName;
+        _ -> put(?IS_MISSING, true), XName#resource{name = keeper(XName)}
     end;
 present(None) ->
     None.
 
 %% Runs Publish() for an at-most-once dead letter of this queue.
--spec publish(fun(() -> ok), rabbit_amqqueue:name()) -> ok.
-publish(Publish, QName) ->
-    put(?SOURCE, QName),
+-spec publish(fun(() -> ok), rabbit_amqqueue:name(), atom()) -> ok.
+publish(Publish, QName, Reason) ->
+    put(?SOURCE, {QName, Reason}),
     try Publish() after erase(?SOURCE) end.
 
 %% Takes the result of detect_cycles/3. The default exchange also routes to a queue that does not exist.
 -spec targets(targets()) -> targets().
 targets({_, Targets} = Detected) ->
     maybe
-        #resource{} = QName ?= get(?SOURCE),
-        [] ?= rabbit_db_queue:get_targets(Targets),
-        {[], [last_resort(QName)]}
+        {QName, Reason} ?= get(?SOURCE),
+        true ?= get(?IS_MISSING) =:= true orelse rabbit_db_queue:get_targets(Targets) =:= [],
+        {[], keeping(last_resort(QName), QName, Reason)}
     else
         _ -> Detected
+    end.
+
+keeping(#resource{name = ?DISCARD}, _, _) ->
+    [];
+keeping(Keeper, QName, Reason) ->
+    case lists:member(Reason, ?DISCARD_REASONS) andalso queue_fullness:without_waiting(Keeper) >= ?SHARE of
+        true -> safeguard_dropped:count(QName), [];
+        false -> [Keeper]
     end.
 
 %% The queue for this one's letters without a route.

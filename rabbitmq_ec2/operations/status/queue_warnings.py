@@ -75,12 +75,12 @@ def queue_warnings(broker: Broker, statistics: Statistics = queue_statistics) ->
 def _dropped(queues: Sequence[Dropped]) -> Iterator[str]:
     for one in queues[:MOST_DROPPING]:
         yield (
-            f"queue {one.name} in {one.vhost}: it was full, and dropped {one.last_hour} messages without a confirm "
-            f"in the last hour ({FULL_RUNBOOK})"
+            f"queue {one.name} in {one.vhost}: dropped {one.last_hour} messages without a nack in the last hour, "
+            f"because it or its dead-letter target was full ({FULL_RUNBOOK})"
         )
 
     if others := queues[MOST_DROPPING:]:
-        yield f"{len(others)} more full queues dropped {sum(one.last_hour for one in others)} such messages"
+        yield f"{len(others)} more queues dropped {sum(one.last_hour for one in others)} such messages"
 
 
 def _large_prefetches(broker: Broker) -> dict[tuple[str, str], str]:

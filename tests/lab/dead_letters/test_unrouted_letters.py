@@ -106,6 +106,20 @@ def test_an_at_most_once_letter_without_a_route_is_kept(broker, vhost, channel, 
         eventually(lambda done=done: depth(channel, DEAD_LETTER) == 10 * done)
 
 
+@pytest.mark.parametrize("exchange", ["missing", "amq.direct"])
+def test_an_overflow_without_a_route_leaves_room_for_other_letters(broker, vhost, channel, exchange):
+    deploy(broker, vhost, queues={"max_length": 1000})
+    queue(channel, "ring", max_length=1, overflow="drop-head", dead_letter_exchange=exchange)
+    for _ in range(15):
+        send(channel, "ring", 100)
+        time.sleep(0.1)
+
+    kept = depth(channel, DEAD_LETTER)
+    assert 500 <= kept < 800
+    reject(channel, "ring", 1)
+    eventually(lambda: depth(channel, DEAD_LETTER) == kept + 1)
+
+
 def test_restarts_of_a_consumer_lose_nothing_under_a_policys_own_exchange(broker, vhost, channel):
     set_policy(broker, vhost, {"dead-letter-exchange": "amq.direct", "delivery-limit": 2})
     queue(channel, "work")

@@ -145,7 +145,7 @@ def test_a_queue_at_its_own_limit_has_accepted_the_loss_which_is_counted(team, c
     lost = 200 - depth(channel, name)
     assert lost >= 100
     eventually(lambda: dropped(team, name) == lost)
-    assert f"it was full, and dropped {lost} messages" in warnings_for(team.broker, name)
+    assert f"dropped {lost} messages without a nack" in warnings_for(team.broker, name)
 
 
 @each_type

@@ -19,7 +19,7 @@ end,
 
 Answer = fun
     ([<<"contents">>, VHost]) ->
-        Queues = rabbit_amqqueue:list(VHost),
+        Queues = [Q || Q <- rabbit_amqqueue:list(VHost), amqqueue:get_type(Q) =:= rabbit_quorum_queue],
         Twice = Queues ++ Queues, % A message can move to a queue that was just read.
         lists:usort([{element(4, amqqueue:get_name(Q)), Found} || Q <- Twice, Found <- [Read(Q)], Found =/= []]);
     ([<<"overflow">>, VHost, Name]) ->
