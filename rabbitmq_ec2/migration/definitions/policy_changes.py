@@ -9,6 +9,7 @@ from typing import Any
 
 from rabbitmq_ec2.cluster import limits
 from rabbitmq_ec2.cluster.inheritance import with_inherited
+from rabbitmq_ec2.cluster.overflow import drops_head, is_default_operator_policy
 from rabbitmq_ec2.cluster.policy_choice import CLASSIC, EXCHANGE, QUORUM, STREAM, Series, merged
 from rabbitmq_ec2.migration.clusters.sides import PREFIX
 from rabbitmq_ec2.migration.definitions.drops import LENGTHS, LIFETIMES, dropping_keys
@@ -124,28 +125,6 @@ def policy_changes(
     return sorted(replace(change, names=sorted(names)) for change, names in found.items())
 
 
-def has_own_exchange(settings: Mapping[str, Any]) -> bool:
-    """Whether a queue's arguments name a dead-letter exchange other than the cluster's."""
-    return settings.get("x-dead-letter-exchange") not in (None, limits.FILTER, limits.DISCARD)
-
-
-def drops_head(arguments: Mapping[str, Any], policy: Mapping[str, Any], caps: Mapping[str, Any], kind: str) -> bool:
-    """Whether a new queue does so under the cluster's operator policy (docs/queues.md#full-queues).
-
-    `policy` is the definition of its regular policy, and `caps` that of the operator policy.
-    """
-    settings = {f"x-{key}": value for key, value in policy.items()} | dict(arguments)
-    if "x-overflow" in settings:
-        is_of_policy = policy.get("overflow") == "drop-head" and kind == QUORUM  # it outranks the argument
-        return is_of_policy or settings["x-overflow"] == "drop-head"
-
-    if has_own_exchange(settings):
-        return kind == CLASSIC and any(f"x-{key}" in settings for key in LENGTHS)
-
-    asked = {key: arguments[f"x-{key}"] for key in LENGTHS if isinstance(arguments.get(f"x-{key}"), int)}
-    return any(limit <= caps.get(key, limit) for key, limit in asked.items())
-
-
 def cluster_policies(vhost: str, by_name: Mapping[str, limits.Policy]) -> list[Policy]:
     """Policies of the node agent, as an export would list them."""
     return [{**policy, "vhost": vhost, "name": name} for name, policy in by_name.items()]
@@ -198,8 +177,7 @@ def _implied(
         return {}
 
     # The plugin exempts a queue that drops its oldest messages from the cluster's own operator policies.
-    name = operator["name"]
-    is_default = name in (limits.QUORUM_QUEUES, limits.CLASSIC_QUEUES) or name.startswith(limits.DELIVERY_LIMIT)
+    is_default = is_default_operator_policy(operator["name"])
     if is_default and drops_head(arguments, regular["definition"], operator["definition"], kind):
         return {"overflow": "drop-head"}
 

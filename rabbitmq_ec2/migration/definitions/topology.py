@@ -16,6 +16,7 @@ from rabbitmq_ec2.cluster.configuration import Queues
 from rabbitmq_ec2.cluster.declarations import MANAGED
 from rabbitmq_ec2.cluster.errors import Rejected, ServerError
 from rabbitmq_ec2.cluster.inheritance import is_inherited
+from rabbitmq_ec2.cluster.overflow import has_own_exchange
 from rabbitmq_ec2.cluster.policy_choice import QUORUM, STREAM
 from rabbitmq_ec2.migration.clusters.delivery_limits import POLICY as LIFTED_LIMIT
 from rabbitmq_ec2.migration.clusters.sides import PREFIX, Sides
@@ -26,7 +27,6 @@ from rabbitmq_ec2.migration.definitions.policy_changes import (
     CLUSTER_DEFAULTS,
     Change,
     cluster_policies,
-    has_own_exchange,
     policy_changes,
 )
 from rabbitmq_ec2.migration.definitions.policy_matching import (

@@ -4,10 +4,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from rabbitmq_ec2.cluster.limits import DISCARD
+from rabbitmq_ec2.cluster.overflow import drops_head, has_own_exchange
 from rabbitmq_ec2.cluster.policy_choice import CLASSIC, QUORUM
 from rabbitmq_ec2.migration.clusters import delivery_limits
 from rabbitmq_ec2.migration.clusters.view import Place
-from rabbitmq_ec2.migration.definitions.policy_changes import Change, drops_head, has_own_exchange
+from rabbitmq_ec2.migration.definitions.policy_changes import Change
 from rabbitmq_ec2.migration.definitions.policy_translation import is_ours
 from rabbitmq_ec2.migration.definitions.topology import RECREATE, remedy_for
 from rabbitmq_ec2.migration.preflight.facts import Case

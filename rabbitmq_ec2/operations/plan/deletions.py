@@ -91,7 +91,8 @@ def _stricter(old: Policies, new: Policies, queue: Item) -> Iterator[tuple[str, 
 
 def _is_stricter(limit: str, before: Settings, after: Settings) -> bool:
     stops_forwarding = before.exchange is not None and after.exchange is None and limit == "message-ttl"
-    return after.limits[limit] < (math.inf if stops_forwarding else before.limits[limit])
+    starts_dropping = before.rejects and not after.rejects and limit in ("max-length", "max-length-bytes")
+    return after.limits[limit] < (math.inf if stops_forwarding or starts_dropping else before.limits[limit])
 
 
 def _place(queue: Item) -> str:

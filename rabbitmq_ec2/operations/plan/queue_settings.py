@@ -7,7 +7,8 @@ from typing import Any
 
 from rabbitmq_ec2.cluster.applied_objects import Key
 from rabbitmq_ec2.cluster.limits import DISCARD, FILTER
-from rabbitmq_ec2.cluster.policy_choice import EXCHANGE, KIND_OF_TYPE, OTHER_QUEUE, Choice, choose, merged
+from rabbitmq_ec2.cluster.overflow import drops_head, is_default_operator_policy
+from rabbitmq_ec2.cluster.policy_choice import EXCHANGE, KIND_OF_TYPE, OTHER_QUEUE, QUORUM, Choice, choose, merged
 from rabbitmq_ec2.operations.backup.policies import matches
 from rabbitmq_ec2.operations.plan.objects import Item, Objects
 from rabbitmq_ec2.operations.plan.validation import age_in_milliseconds
@@ -60,6 +61,11 @@ class Policies:
 
         # A classic queue drops the excess when it starts, despite `reject-publish` (rabbit_amqqueue_process.erl).
         rejects = queue["type"] == "quorum" and {**own, **policy}.get("overflow") == "reject-publish"
+
+        # No listing shows whether a queue is too old to drop its head for a limit alone, so that is assumed.
+        operators = self.choice("operator-policies", queue).candidates
+        if any(is_default_operator_policy(one["name"]) for one in operators):
+            rejects = rejects and not drops_head(dict(queue.get("arguments") or {}), regular, operator, QUORUM)
 
         dead_lettering = {**policy, **own}
         exchange = forwarding_exchange(dead_lettering)

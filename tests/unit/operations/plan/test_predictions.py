@@ -143,6 +143,8 @@ def test_a_rotation_is_no_change_and_both_logins_lose_their_connections(broker, 
         ({"expires": 5}, {"messages": 7}, None, ("expiry", 7, "expected")),
         ({"expires": 5}, {"messages": 7, "consumers": 1}, None, ("expiry", 7, "none")),
         ({"max-length": 5}, {"messages": 7}, None, ("limit", 2, "none")),
+        ({"max-length": 5, "overflow": "drop-head"}, {"messages": 7}, None, ("limit", 2, "expected")),
+        ({"max-length": 5}, {"messages": 7, "arguments": {"x-max-length": 9}}, None, ("limit", 2, "expected")),
         ({"max-length": 5}, {"messages": 7, "type": "classic"}, None, ("limit", 2, "expected")),
         ({"max-length": 7}, {"messages": 7, "type": "classic"}, None, None),
         ({"max-age": "1h"}, {"messages": 7, "type": "stream", "segments": 2}, None, ("limit", None, "expected")),
@@ -187,6 +189,16 @@ def test_the_policy_in_effect_decides(broker, deployer, before, after, is_loss):
 
     assert [one.name for one in deployer.plan(new).with_loss("expected")] == (["work"] if is_loss else [])
     assert bool(deployer.plan_without_broker(new).with_loss("possible")) == (is_loss is not False)
+
+
+def test_drop_head_deletes_what_a_queue_holds_above_its_unchanged_limit(broker, deployer):
+    def limited(**more):
+        return shop(policies={"p": {"pattern": "^work$", "definition": {"max-length": 5, **more}}})
+
+    deployer.carry_out(limited())
+    broker.use("shop/work", messages=7)
+
+    assert effects(deployer.plan(limited(overflow="drop-head"))) == {("limit", "work", 2, "expected")}
 
 
 @pytest.mark.parametrize(
