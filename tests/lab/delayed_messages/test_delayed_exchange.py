@@ -347,6 +347,7 @@ def test_the_queue_goes_after_its_exchange_once_it_is_empty(
     broker: Brokers, channel: BlockingChannel, name: str
 ) -> None:
     declare(channel, name)
+    channel.queue_delete(name)  # or the message would wait for `unroutable`, which this broker lacks
     publish(channel, name, "x", 2000)
     channel.exchange_delete(name)
     assert gone(broker, f"amq.delayed.{name}", 20)

@@ -11,6 +11,7 @@ import pytest
 from rabbitmq_ec2.cluster import loopback
 from rabbitmq_ec2.operations.plan import screen
 from rabbitmq_ec2.operations.plan.validation import POLICY_KEYS
+from tests.lab.dead_letters.test_held_dead_letters import declare_blocked
 from tests.lab.queues.test_queue_semantics import eventually
 from tests.lab.support.brokers import AMQP, API, broker_image, broker_version, plain_brokers
 from tests.lab.teams import test_protocol_limits
@@ -141,7 +142,7 @@ def test_the_plan_refuses_exactly_what_the_deployment_refuses(broker, deployer):
     def with_arguments(arguments):
         return {"definitions": {"exchanges": [EVENTS], "queues": [{"name": "work", "arguments": arguments}]}}
 
-    holder = {"p": policy("holder", {"dead-letter-exchange": "events", "dead-letter-strategy": "at-least-once"})}
+    holder = {"p": policy("holder", {"dead-letter-exchange": "blocked", "dead-letter-strategy": "at-least-once"})}
     cases = {
         "arguments": with_arguments({"x-message-ttl": 5}),
         "type": with_arguments({"x-queue-type": "stream"}),
@@ -163,13 +164,14 @@ def test_the_plan_refuses_exactly_what_the_deployment_refuses(broker, deployer):
         channel.queue_declare("large", durable=True, arguments={"x-queue-type": "classic"})
         send(channel, "large", 3, body=b"x" * 500_000)
     with connected(broker, "administrator", "held") as channel:
+        declare_blocked(channel)
         channel.queue_declare("holder", durable=True)
         send(channel, "holder")
         channel.basic_reject(channel.basic_get("holder")[0].delivery_tag, requeue=False)
     await_statistics(broker, "cap", large=3)
     eventually(lambda: broker.api("GET", "held-dead-letters/held"))
 
-    cases["held"] = team(policies={"p": policy("holder", {"dead-letter-exchange": "events"})})
+    cases["held"] = team(policies={"p": policy("holder", {"dead-letter-exchange": "blocked"})})
     new = declared(cases, {"manual": {"virtual_host": "fits"}})
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("rabbitmq_ec2.cluster.held_dead_letters.WAIT_SECONDS", 1)
