@@ -96,6 +96,7 @@ is_valid(overview, #{config := #{overflow_strategy := _, max_length := _, max_by
     is_integer(Messages) andalso is_integer(Bytes);
 is_valid(live_indexes, {ra_seq, Descending}) -> is_list(Descending);
 is_valid(tick, Effects) -> is_list(Effects);
+is_valid(state_enter, Effects) -> is_list(Effects);
 is_valid(_, _) -> false.
 
 %% A backup reports its own failure, which is expected while a queue has a member on RabbitMQ 4.2.

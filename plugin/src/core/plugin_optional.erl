@@ -20,6 +20,7 @@ features() ->
      {[safeguard_dead_letters, safeguard_workers], "Crashing dead-letter workers can stop dead-lettering for all teams."},
      {[safeguard_fields], "A message that another protocol cannot express closes that protocol's consumers."},
      {[safeguard_inheritance], "A policy without a dead-letter exchange makes its queues drop dead letters."},
+     {[safeguard_leftovers], "After a partition, a deleted queue's clients on the returned node wait until they reconnect."},
      {[safeguard_reconnects], "A worker that ignores basic.cancel gets no more messages after a consumer timeout."},
      {[safeguard_reports], "The crash report of a large process can exhaust the node's memory."},
      {[safeguard_watchdog], "A shared process that RabbitMQ has given up on stays down until the broker restarts."},

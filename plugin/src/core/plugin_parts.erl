@@ -33,7 +33,8 @@ processes(compatibility) -> [{plugin_sweeper, [policies]}];
 processes(backup) -> []; % Each request runs in processes of its own, which are linked to no other part.
 processes(budgets) -> [{vhost_budget, []}];
 processes(safeguards) ->
-    [{safeguard_dead_letters, []}, {safeguard_watchdog, []}, {safeguard_reconnects, []}, {safeguard_inheritance, []}];
+    [{safeguard_dead_letters, []}, {safeguard_watchdog, []}, {safeguard_reconnects, []}, {safeguard_inheritance, []},
+     {safeguard_leftovers, []}];
 processes(temporary_queues) -> [{temporary_queues_returned, []}, {temporary_queues_absent, []}];
 processes(failover) -> [{quorum_failover, []}, {quorum_repair, []}].
 

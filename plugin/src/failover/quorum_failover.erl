@@ -6,7 +6,7 @@
 %% Raft still decides the outcome, and Ra's own timers remain the fallback.
 -module(quorum_failover).
 -behaviour(gen_server).
--export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2, check_shapes/1]).
+-export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2, check_shapes/1, suspects/1]).
 -calls([{aten_sink, get_failure_probabilities, 0}, {rabbit_fifo, version, 0}]).
 
 %% Milliseconds between checks, and the consecutive checks that a node must fail. Nodes send 10 heartbeats a second.
@@ -55,6 +55,8 @@ check(Node, Failed) ->
         _ -> Failed  % the fault may be this node's own
     end.
 
+%% The nodes whose heartbeats the observer misses.
+-spec suspects(node()) -> [node()].
 suspects(Observer) ->
     try erpc:call(Observer, aten_sink, get_failure_probabilities, [], ?TIMEOUT) of
         Probabilities -> [Node || {Node, Probability} <- maps:to_list(Probabilities), Probability >= ?SUSPECT]

@@ -6,7 +6,7 @@
 %% An interrupted deletion looks the same: that queue returns empty, as it would after a broker restart.
 -module(quorum_repair).
 -behaviour(gen_server).
--export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2, replica/1]).
+-export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2, replica/1, complete/1]).
 
 %% Milliseconds between checks, and the consecutive checks that a replica must fail. Together they exceed the 60 s
 %% that RabbitMQ allows a declaration.
@@ -52,7 +52,7 @@ check(Queue, candidate, Count) ->
     Count;
 check(_, _, Count) when Count < ?CHECKS -> Count;
 check(Queue, _, Count) ->
-    try repair(Queue) catch _:_ -> ok end,  % such as an unreachable peer: the next check retries
+    try repair(Queue, abandoned) catch _:_ -> ok end,  % such as an unreachable peer: the next check retries
     Count.
 
 %% Maintenance mode and a stopping virtual host stop replicas on purpose. One with another ID is an earlier queue's.
@@ -78,14 +78,28 @@ withdraw(Queue) ->
         ra:stop_server(quorum_queues, {Name, node()})
     end.
 
-%% Blank replicas could outvote one that holds messages. So all must be blank, or the others a working majority.
-repair(Queue) ->
+%% Creates this node's replica now, if it is missing and the queue has a leader. Its declaration then starts no more replicas.
+-spec complete(amqqueue:amqqueue()) -> term().
+complete(Queue) ->
     {Name, _} = amqqueue:get_pid(Queue),
+    case replica(Name) =:= missing andalso not quorum_names:is_shared(amqqueue:get_name(Queue)) of
+        true -> repair(Queue, perhaps_in_progress);
+        false -> ok
+    end.
+
+%% A second process would record another ID for the replica that the first is starting.
+repair(Queue, Declaration) ->
+    {Name, _} = amqqueue:get_pid(Queue),
+    global:trans({{?MODULE, Name}, self()}, fun() -> repair(Queue, Name, Declaration) end, [node()], 0).
+
+%% Blank replicas could outvote one that holds messages. So all must be blank, or the others a working majority.
+repair(Queue, Name, Declaration) ->
     Replicas = [erpc:call(Node, ?MODULE, replica, [Name], ?TIMEOUT) || Node <- rabbit_queue_type:get_nodes(Queue)],
     Working = [State || State <- Replicas, State =:= leader orelse State =:= follower],
     HasMajority = lists:member(leader, Working) andalso 2 * length(Working) > length(Replicas),
-    case rabbit:is_serving() andalso {replica(Name), lists:all(fun is_blank/1, Replicas)} of
-        {missing, AllBlank} when AllBlank; HasMajority -> rabbit_quorum_queue:recover(<<>>, [with_new_id(Queue)]);
+    IsAbandoned = Declaration =:= abandoned andalso lists:all(fun is_blank/1, Replicas),
+    case rabbit:is_serving() andalso {replica(Name), IsAbandoned} of
+        {missing, _} when IsAbandoned; HasMajority -> rabbit_quorum_queue:recover(<<>>, [with_new_id(Queue)]);
         {empty, true} ->
             logger:warning("Starting the first election of ~ts", [rabbit_misc:rs(amqqueue:get_name(Queue))]),
             ra:trigger_election({Name, node()}, ?TIMEOUT);

@@ -4,11 +4,13 @@
 %% fails the second declaration only if all of the first queue's replicas run. It replaces any that is stopped.
 -module(quorum_names).
 -include_lib("rabbit_common/include/resource.hrl").
--export([declare/2, is_shared/1]).
+-export([declare/2, is_shared/1, recorded_ids/1, is_name_of/3]).
 
 %% Milliseconds for the metadata store, as RabbitMQ allows it, and for a peer.
 -define(FENCE, 30000).
 -define(TIMEOUT, 5000).
+%% Milliseconds for which a channel waits for a peer.
+-define(LOOKUP, 1000).
 %% Bytes. RabbitMQ replaces a longer internal name with a random one.
 -define(LONGEST, 255).
 %% The remedy comes first and the name last, because AMQP cuts a reply at 255 bytes.
@@ -21,7 +23,7 @@
 %% declaring process later, and a channel or session would crash on it.
 declare(QName, Declare) ->
     Request = erpc:send_request(node(), fun() ->
-        try {returned, with_retry(QName, Declare)}
+        try {returned, safeguard_incarnations:declare(fun() -> with_retry(QName, Declare) end)}
         catch Class:Reason:Stack -> {raised, Class, Reason, Stack}
         end
     end),
@@ -44,6 +46,17 @@ with_retry(QName, Declare) ->
 %% Whether another queue has this queue's internal name, as far as this node knows. Release 0.5 let that happen.
 is_shared(QName) -> rivals(QName) =/= [].
 
+%% The IDs of a quorum queue's replicas by node. None are recorded without the feature flag track_qq_members_uids.
+-spec recorded_ids(tuple()) -> #{node() => binary()}.
+recorded_ids(Q) -> case amqqueue:get_type_state(Q) of #{nodes := #{} = Ids} -> Ids; _ -> #{} end.
+
+%% Whether a queue's replicas have this internal name. On release 0.13, a deleted queue's leader can write its own into the
+%% record, until the real leader restores it. So the replicas on these nodes are also looked up by their IDs.
+-spec is_name_of(tuple(), atom(), [node()]) -> boolean().
+is_name_of(Q, Name, Nodes) ->
+    HasName = fun({Node, Id}) -> rpc:call(Node, ra_directory, name_of, [quorum_queues, Id], ?LOOKUP) =:= Name end,
+    element(1, amqqueue:get_pid(Q)) =:= Name orelse lists:any(HasName, maps:to_list(maps:with(Nodes, recorded_ids(Q)))).
+
 %% Only a name that can be split so that it begins with another virtual host needs the lock and the fence. Clients that
 %% declare one queue together wait only until it is recorded.
 unless_taken(QName, Declare) ->
@@ -65,7 +78,7 @@ if_free(QName, Declare) ->
 
 %% A replica that starts late on a busy node, or outlives a deletion, keeps running and blocks its name. A queue's record
 %% is written before its replicas start. So a replica that ran before a consistent read found no record has no queue.
-%% It is only stopped, as a broker restart would do. Its files stay.
+%% It is only stopped, as a broker restart would do. Its files stay. safeguard_incarnations avoids those that it can see.
 again(QName, Declare, Error) ->
     Name = binary_to_atom(internal(QName)),
     Nodes = [node() | nodes()],

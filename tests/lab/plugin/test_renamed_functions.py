@@ -35,7 +35,7 @@ CALLED = [
 
 FEATURES = {
     "aten_sink:get_failure_probabilities/0": "quorum_failover",
-    "ra_directory:uid_of/2": "quorum_repair",
+    "rabbit_quorum_queue:restart_server/1": "quorum_repair",
     "rabbit_fifo_dlx_sup:start_link/0": "safeguard_dead_letters",
     "rabbit_plugins:enabled_plugins/0": "safeguard_watchdog",
     "rabbit_amqp_session:list_local/0": "vhost_budget",

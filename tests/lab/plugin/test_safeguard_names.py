@@ -165,9 +165,8 @@ def test_a_delay_queue_neither_deletes_nor_consumes_a_queue_whose_name_it_shares
 def test_a_stopped_replica_is_restarted_only_if_it_is_the_queues_own(brokers, shop):
     for queue in ("foreign", "own"):
         fill(brokers, shop, queue)
-    brokers.evaluate(CHANGE_RECORDED_ID % (shop, "foreign"))
-    for queue in ("foreign", "own"):
         brokers.evaluate(EACH % ("stop_server", f"{shop}_{queue}", 1))
+    brokers.evaluate(CHANGE_RECORDED_ID % (shop, "foreign"))
     eventually(lambda: time.sleep(2) or brokers.evaluate(f"is_pid(whereis({shop}_own)).") == "true", 90)
     assert brokers.evaluate(f"timer:sleep(2000), whereis({shop}_foreign).") == "undefined"
 
