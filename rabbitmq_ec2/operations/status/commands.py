@@ -21,6 +21,7 @@ from rabbitmq_ec2.operations.status.absent_queues import absent_queue_warnings
 from rabbitmq_ec2.operations.status.activity import measure
 from rabbitmq_ec2.operations.status.activity_screen import teams_document, teams_screen, vhost_document, vhost_screen
 from rabbitmq_ec2.operations.status.connections import connection_status, describe
+from rabbitmq_ec2.operations.status.diverged_replicas import diverged_replicas
 from rabbitmq_ec2.operations.status.drift import declaration_status, orphan_line
 from rabbitmq_ec2.operations.status.queue_statistics import queue_statistics
 from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
@@ -95,6 +96,12 @@ def _show_health(env: str, *, as_json: bool) -> None:
             seen = replace(seen, stopped_virtual_hosts=stopped_virtual_hosts(broker))
         except Unreachable as error:
             seen = replace(seen, missing=[*seen.missing, f"virtual hosts cannot be listed: {error}"])
+        try:
+            diverged, uncompared = diverged_replicas(broker)
+            seen = replace(seen, diverged_replicas=diverged)
+            warnings += uncompared
+        except Unreachable as error:
+            seen = replace(seen, missing=[*seen.missing, f"the queues' replicas cannot be compared: {error}"])
     if as_json:
         more: dict[str, object] = {"warnings": warnings, "orphaned": orphans, "connections": connections}
         more |= {"version": {"deployed": deployed, "installed": installed}, "teams": list(map(asdict, teams))}

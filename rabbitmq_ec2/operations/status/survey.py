@@ -131,6 +131,8 @@ class Survey:
     """One line for each. Only `status` fills it in, because that can take seconds."""
     departures: dict[str, Report] = field(default_factory=dict)
     """The last report of each node's drain, which may be long over."""
+    diverged_replicas: Sequence[str] = ()
+    """One line for each queue. Only `status` fills it in, because that asks every replica."""
 
     def drains(self) -> list[str]:
         """What each instance that is leaving its node does or waits for."""
@@ -162,6 +164,7 @@ class Survey:
         degraded += self.broker_objections() + self.unfinished_rotations()
         degraded += self._host_findings() + self._lock_findings() + [f"alarm: {name}" for name in self.alarms or ()]
         degraded += self._probe_findings() + self._volume_findings() + list(self.stopped_virtual_hosts)
+        degraded += self.diverged_replicas
         degraded += self.broker.plugin_faults() if self.broker else []
         degraded += self._crash_findings() + self._stream_findings() + self._task_findings() + self._backup_findings()
         unknown = [Finding("unknown", self.cluster, reason) for reason in self.missing]

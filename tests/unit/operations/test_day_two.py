@@ -110,6 +110,7 @@ def cluster(table: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
         monkeypatch.setattr(status_commands, "absent_queue_warnings", lambda *_: [])
         monkeypatch.setattr(status_commands, "stopped_virtual_hosts", lambda _: [])
         monkeypatch.setattr(status_commands, "unlistable_warnings", lambda _: [])
+        monkeypatch.setattr(status_commands, "diverged_replicas", lambda _: ([], []))
         monkeypatch.setattr(status_commands, "team_status", lambda *_: ([], []))
         monkeypatch.setattr(replacing, "POLL_SECONDS", 0.0)
         for module in (node_commands, status_commands):
