@@ -35,6 +35,7 @@ from rabbitmq_ec2.drills.faults.node_loss import (
 )
 from rabbitmq_ec2.drills.faults.noisy_team import noisy_team
 from rabbitmq_ec2.drills.faults.random_rounds import random_rounds
+from rabbitmq_ec2.drills.faults.redeclaration import redeclare_during
 from rabbitmq_ec2.drills.faults.replacement import (
     roll,
     roll_at_once,
@@ -261,6 +262,12 @@ DRILLS: Sequence[Drill] = (
     ),
     partition_drill(
         "links-cut", "a node cut off from the two others only, for 60 s", HEALS, partition(60, links_only=True)
+    ),
+    partition_drill(
+        "redeclare-queues",
+        "queues are deleted and declared again while a node is cut off from the two others",
+        f"its consumers get only the new queues' messages; {HEALS}",
+        redeclare_during("cut-links", "heal"),
     ),
     Drill(
         "api-hangs", "the management API of all nodes hangs for 120 s", UNNOTICED, hang_management_api(120), max_gap=2

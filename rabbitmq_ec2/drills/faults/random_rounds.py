@@ -9,6 +9,7 @@ from rabbitmq_ec2.cluster.health import has_majority
 from rabbitmq_ec2.drills.cluster import WatchedCluster
 from rabbitmq_ec2.drills.faults import Fault, Options
 from rabbitmq_ec2.drills.faults.node_loss import lose, lose_overlapping, lose_queue_leader, power_cut
+from rabbitmq_ec2.drills.faults.redeclaration import redeclare_during
 from rabbitmq_ec2.drills.faults.replacement import stop_during_replacement
 from rabbitmq_ec2.drills.faults.volumes import detach_slowly, hold_volume
 from rabbitmq_ec2.drills.faults.zone_and_service_outages import freeze, partition, stop_consul
@@ -56,6 +57,8 @@ FAULTS: Sequence[tuple[str, Fault]] = (
     ("lose-during-links-cut", lose_during("cut-links", "heal")),
     ("lose-during-freeze", lose_during("freeze", "thaw")),
     ("stop-during-replacement", stop_during_replacement),
+    ("redeclare-during-links-cut", redeclare_during("cut-links", "heal")),
+    ("redeclare-during-freeze", redeclare_during("freeze", "thaw")),
 )
 
 MAJORITY_LOSSES = frozenset(

@@ -188,7 +188,8 @@ def alarm_memory(seconds: float) -> Fault:
     return fault
 
 
-MEMBER = "{'%%2F_%s', node()}"
+MEMBER = """\
+{element(1, amqqueue:get_pid(element(2, rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"%s">>))))), node()}"""
 """The process that holds a queue's member on a node, as Ra calls it."""
 
 

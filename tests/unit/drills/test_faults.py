@@ -11,7 +11,7 @@ import pytest
 from rabbitmq_ec2.cluster.broker import QuorumQueue
 from rabbitmq_ec2.cluster.report import BOOT_STEPS
 from rabbitmq_ec2.drills.catalog import BY_NAME
-from rabbitmq_ec2.drills.faults import Options, efs_throughput, node_loss
+from rabbitmq_ec2.drills.faults import Options, efs_throughput, node_loss, redeclaration
 from rabbitmq_ec2.drills.faults.random_rounds import lose_during
 from rabbitmq_ec2.drills.traffic import PREFIX
 from rabbitmq_ec2.drills.watch_brokers import BrokerAnswer
@@ -68,6 +68,7 @@ class NotedCluster:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(time, "sleep", lambda seconds: None)
+    monkeypatch.setattr(redeclaration, "_step", lambda _cluster, _step, _node, queues: queues)
     return NotedCluster()
 
 
