@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 import pika
 import pytest
 
+from rabbitmq_ec2.drills import redeclared_queues
 from rabbitmq_ec2.operations.clients.broker import broker_at
 from rabbitmq_ec2.operations.clients.deployment import Credentials
 from rabbitmq_ec2.operations.status.diverged_replicas import diverged_replicas
@@ -440,3 +441,10 @@ def test_a_replica_that_its_queue_does_not_know_is_named_and_replaced_unless_the
     for queue in changed:
         assert consume(brokers, queue, 3, 1, "/") == ["kept"]
         brokers.api("DELETE", f"queues/%2F/{queue}")
+
+
+def test_the_drills_client_reads_what_it_has_published_last(brokers):
+    for step, texts in (("replace", ["old"]), ("replace", ["a", "b"]), ("read", ["a", "b"])):
+        with brokers.channel() as channel:
+            found = redeclared_queues.run(channel.connection.channel(), step, {"drilled": texts})
+    assert found == {"drilled": ["a", "b"]}
