@@ -121,6 +121,8 @@ handle_source(_, {timeout, Timer, ?MODULE}, #{?MODULE := #wait{timer = Timer, pa
     try_next_key(return_stale(Shovel#{?MODULE := Slower}));
 handle_source(_, {timeout, _, ?MODULE}, Shovel) ->
     Shovel;
+handle_source(_, {?MODULE, confirmed, _, Count}, #{?MODULE := #wait{closed = budget}} = Shovel) ->
+    let_through(2 * Count, Shovel);
 handle_source(_, {?MODULE, confirmed, Keys, Count}, #{?MODULE := #wait{line = Line}} = Shovel) ->
     {Same, Others} = with_keys(Keys, queue:to_list(Line)),
     let_through(2 * Count, Same ++ Others, Shovel);
@@ -256,6 +258,8 @@ line_up(Deliveries, #{?MODULE := #wait{line = Line, is_reordered = IsReordered} 
     Longer = lists:foldl(fun(Delivery, Current) -> queue:in(Delivery#delivery{has_waited = true}, Current) end, Line, Deliveries),
     Shovel#{?MODULE := with_timer(Wait#wait{line = Longer, is_reordered = true})}.
 
+try_next_key(#{?MODULE := #wait{closed = budget}} = Shovel) -> % it refuses every key, so the order can stay
+    let_through(1, Shovel);
 try_next_key(#{?MODULE := #wait{line = Line}} = Shovel) ->
     case queue:to_list(Line) of
         [] ->
@@ -298,7 +302,8 @@ return_stale(#{?MODULE := #wait{line = Line} = Wait} = Shovel) ->
         {[], _} ->
             Shovel;
         {Stale, Fresh} ->
-            Returned = #{Route => length(Same) || Route := Same <- maps:groups_from_list(fun route/1, Stale)},
+            %% The first of each route is published when it comes again, or it would wait a second for each that is ahead of it.
+            Returned = #{Route => length(More) || Route := [_ | [_ | _] = More] <- maps:groups_from_list(fun route/1, Stale)},
             lists:foldl(fun return/2, Shovel#{?MODULE := Wait#wait{line = queue:from_list(Fresh), returned = Returned}}, Stale)
     end.
 
@@ -338,8 +343,7 @@ names_budget(_) -> false.
 await_budget(#{?MODULE := #wait{sent = Sent, line = Line} = Wait, source := #{remaining := Remaining} = Source} = Shovel) ->
     Paused = Wait#wait{sent = gb_trees:empty(), line = queue:new(), closed = budget, pause = ?BUDGET_PAUSE, timer = none},
     Reopened = reopen(Shovel#{?MODULE := Paused, source := Source#{remaining_unacked := Remaining}}),
-    {Tried, New} = lists:partition(fun(Delivery) -> Delivery#delivery.has_waited end, gb_trees:values(Sent)),
-    line_up(New ++ queue:to_list(Line) ++ Tried, Reopened).
+    line_up(lists:keysort(#delivery.tag, gb_trees:values(Sent) ++ queue:to_list(Line)), Reopened).
 
 reopen(#{dest := #{module := rabbit_amqp091_shovel, current := {Connection, _, Uri}} = Destination} = Shovel) ->
     {ok, Channel} = amqp_connection:open_channel(Connection),

@@ -255,6 +255,13 @@ def test_a_team_over_its_budget_uses_up_no_delivery_limit(broker):
     assert arrived == dict.fromkeys(routes, BACKLOG)
     assert [ends for ends, route in routes.items() if route.name not in reported] == []
 
+    with broker.channel(vhost="team") as channel:
+        orders = {
+            ends: [int(channel.basic_get(route.full, auto_ack=True)[2]) for _ in range(BACKLOG)]
+            for ends, route in routes.items()
+        }
+    assert [ends for ends, order in orders.items() if order != list(range(BACKLOG))] == []
+
 
 @pytest.mark.expects_crash(
     process="rabbit_shovel_dyn_worker_sup", reason="restart|closing|message size|noproc", loops=True
