@@ -9,6 +9,7 @@ from pathlib import Path
 from rabbitmq_ec2.cluster.configuration import Cluster
 from rabbitmq_ec2.cluster.migration_plugins import PLUGINS, lent, permanent
 from rabbitmq_ec2.cluster.protocols import MQTT, enabled
+from rabbitmq_ec2.cluster.rabbitmq_versions import series
 from rabbitmq_ec2.node.credentials import logins
 from rabbitmq_ec2.node.credentials.logins import Secrets
 from rabbitmq_ec2.node.host import Host
@@ -41,9 +42,8 @@ def write_configuration(host: Host, secrets: Secrets, account: Account, delayed_
         static["advanced.config"] = re.sub(r" *\{inet_dist_\w+_options,.*\n", "", static["advanced.config"])
     changed = [write(etc / name, content, owner=ROOT) for name, content in static.items()]
     variables = (source / "rabbitmq-env.conf").read_text() + (ON_MNESIA if cluster.asks_for_mnesia else "")
-    of_the_series = "before-4.3.conf" if cluster.may_have_mnesia else "from-4.3.conf"
     changed += [
-        write(etc / "conf.d/50-series.conf", (source / of_the_series).read_text(), owner=ROOT),
+        write(etc / "conf.d/50-series.conf", series_config(source, cluster.programs["rabbitmq"].version), owner=ROOT),
         write(etc / "definitions.json", definitions.AT_START, owner=ROOT),
         write(etc / "enabled_plugins", plugins),
         write(etc / "rabbitmq-env.conf", variables, owner=ROOT),
@@ -70,6 +70,13 @@ def node_config(cluster: Cluster, node: str = "") -> str:
             key = "advertised_tls_port" if listener.tls else "advertised_port"
             lines.append(f"{protocol.prefix}{key} = {listener.node_ports[cluster.node_names.index(node)]}")
     return _HEADER + "".join(f"{line}\n" for line in lines)
+
+
+def series_config(source: Path, version: str) -> str:
+    """The settings for this version of RabbitMQ alone. `source` has a file `from-SERIES.conf` for each new set."""
+    files = {series(file.stem.removeprefix("from-")): file for file in source.glob("from-*.conf")}
+    reached = [files[first] for first in sorted(files) if first <= series(version)]
+    return "".join(file.read_text() for file in reached or [source / "before-4.3.conf"])
 
 
 def with_parts_off(advanced_config: str, parts: Collection[str]) -> str:

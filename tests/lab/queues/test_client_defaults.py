@@ -63,6 +63,14 @@ def test_a_connection_can_have_2047_channels(broker):
         assert channel.connection.channel(2047).is_open
 
 
+def test_a_global_parameter_holds_the_record_of_a_large_restore(broker):
+    queues = [f"team/orders-of-service-{number:030}" for number in range(20_000)]
+    broker.api("PUT", "global-parameters/large", {"value": queues})
+
+    assert broker.api("GET", "global-parameters/large")["value"] == queues
+    broker.api("DELETE", "global-parameters/large")
+
+
 @pytest.mark.parametrize("key", ["channel_max", "max_channels_per_connection"])
 def test_an_own_limit_of_channels_wins_under_either_name(broker, key):
     (broker.root / "srv/own.conf").write_text(f"{key} = 64\n")

@@ -34,7 +34,7 @@ from rabbitmq_ec2.lab.network import in_namespace
 from rabbitmq_ec2.lab.paths import cache_directory
 from rabbitmq_ec2.lab.system import clean_environment, run
 from rabbitmq_ec2.node.packages.compile_plugin import NAME, build
-from rabbitmq_ec2.node.steps.rabbitmq_files import with_parts_off
+from rabbitmq_ec2.node.steps.rabbitmq_files import series_config, with_parts_off
 from rabbitmq_ec2.settings.lab_release import lab_release
 from tests.lab.broker_logs import BROKER_LOGS
 from tests.lab.deployed import PROJECT
@@ -105,7 +105,7 @@ class Brokers:
             text += f"stream.listeners.tcp.1 = 127.0.0.1:{self.port(STREAM, number)}\n"
             text += "stream.advertised_host = 127.0.0.1\n"
         if NAME in self.plugins:
-            text += (PROJECT / "userdata/rabbitmq/from-4.3.conf").read_text()
+            text += series_config(PROJECT / "userdata/rabbitmq", _version_in(self.root))
             advanced = with_parts_off((PROJECT / "userdata/rabbitmq/advanced.config").read_text(), self.parts_off)
             (self.root / home / "advanced.config").write_text(advanced)
         (self.root / home / "rabbitmq.conf").write_text(text)
@@ -216,8 +216,13 @@ def broker_image(recipe: Recipe = DEBIAN) -> Path:
 
 def broker_version() -> tuple[int, ...]:
     """Of the RabbitMQ in `broker_image()`, such as (4, 4, 2)."""
-    [server] = broker_image().glob("usr/lib/rabbitmq/lib/rabbitmq_server-*")
-    return numbers(server.name.removeprefix("rabbitmq_server-"))
+    return numbers(_version_in(broker_image()))
+
+
+def _version_in(root: Path) -> str:
+    """Of the RabbitMQ that starts there."""
+    server = os.path.realpath(root / "usr/lib/rabbitmq/bin/rabbitmq-server")
+    return Path(server).parents[1].name.removeprefix("rabbitmq_server-")
 
 
 @contextmanager
