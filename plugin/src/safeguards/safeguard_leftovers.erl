@@ -7,7 +7,7 @@
 -behaviour(gen_server).
 -include_lib("khepri/include/khepri.hrl").
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
--calls([{ra_directory, list_registered, 1}, {ra_directory, pid_of, 2}]).
+-calls([{ra_directory, list_registered, 1}, {ra_directory, pid_of, 2}, {ra_counters, delete, 1}]).
 
 %% Milliseconds between two checks. A returning node has to catch up with the metadata store, so for a while there are more.
 -define(EVERY, 10000).
@@ -53,7 +53,9 @@ check(HasReturned) ->
     lists:foreach(fun(Q) -> attempt(fun() -> quorum_repair:complete(Q) end) end, Missing),
 
     %% A peer of an earlier release would let its leftover overwrite the new queue's record.
-    Peers = nodes(),
+    %% A connected node that is no member has another metadata store, as when a rebuilt node has started alone.
+    Members = rabbit_nodes:list_members(),
+    Peers = [Peer || Peer <- nodes(), lists:member(Peer, Members)],
     Unguarded = [Peer || {Peer, {ok, undefined}} <- lists:zip(Peers, erpc:multicall(Peers, erlang, whereis, [?MODULE], ?SOON))],
     lists:foreach(fun(Peer) -> attempt(fun() -> stop_leftovers(Peer) end) end, Unguarded).
 
@@ -93,7 +95,9 @@ stop(Node, {Name, _}, []) ->
     Told = case Node =:= node() of true -> clients(Name); false -> none end,
     logger:warning("Stopping the replica ~ts on ~ts, which belongs to no queue", [Name, Node]),
     ok = ra:stop_server(quorum_queues, {Name, Node}),
-    tell(Told, Name);
+    tell(Told, Name),
+    %% Its Raft metrics have the same labels as the new queue's, and would hide them.
+    erpc:call(Node, ra_counters, delete, [{Name, Node}], ?TIMEOUT);
 stop(Node, {Name, Id}, [Q]) when Node =:= node() ->
     case plugin_parts:runs(quorum_repair) andalso can_spare_this_node(Q) of
         true ->

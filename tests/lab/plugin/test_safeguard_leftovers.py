@@ -19,6 +19,7 @@ from tests.lab.backup.test_message_backup import Team
 from tests.lab.plugin.test_safeguard_names import CHANGE_RECORDED_ID, DELAYED
 from tests.lab.queues.absent_nodes import LOCAL, cut_off, frozen
 from tests.lab.queues.test_queue_semantics import eventually
+from tests.lab.support import brokers as plain
 from tests.lab.support.brokers import AMQP, API, broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("leftovers")]
@@ -281,6 +282,12 @@ def test_the_leftovers_are_stopped_and_a_live_replica_is_not(brokers, absence):
     assert findings(brokers) == ([], [])
 
 
+def test_a_stopped_leftover_has_no_raft_metrics(brokers, absence):
+    """They would have the labels of the new queue's."""
+    stopped = f"{{whereis({VHOST}_follower), ra_counters:fetch({{{VHOST}_follower, node()}})}}."
+    eventually(lambda: brokers.evaluate(stopped, 3) == "{undefined,undefined}")
+
+
 def test_the_clients_of_a_deleted_queue_are_told_when_their_node_returns(absence):
     eventually(lambda: absence.consumer.connection.sleep(0.1) or "canceled" in absence.events)
     assert absence.events == ["confirmed", "canceled"]
@@ -448,3 +455,29 @@ def test_the_drills_client_reads_what_it_has_published_last(brokers):
         with brokers.channel() as channel:
             found = redeclared_queues.run(channel.connection.channel(), step, {"drilled": texts})
     assert found == {"drilled": ["a", "b"]}
+
+
+AS_SEEN_FROM_OUTSIDE = """
+Check = whereis(safeguard_leftovers),
+Before = whereis('%2F_foreign'),
+unregister(safeguard_leftovers),
+pong = net_adm:ping(b4@localhost),
+timer:sleep(2500),
+sys:get_state({safeguard_leftovers, b4@localhost}, 30000),
+register(safeguard_leftovers, Check),
+is_pid(Before) andalso whereis('%2F_foreign') =:= Before.
+"""
+"""A node of release 0.13, or one that boots, has replicas but no such process."""
+
+
+def test_a_node_that_has_founded_its_own_cluster_stops_no_replica_of_another(brokers, monkeypatch):
+    """As a rebuilt node can. Its metadata store has no queues."""
+    publish(brokers, "foreign", ["kept"], 1, "/")
+    monkeypatch.setattr(plain, "CONFIGURATION", plain.CONFIGURATION.replace("{nodes}", "").replace("{count}", "1"))
+
+    brokers.start(4)
+    try:
+        eventually(lambda: "Server startup complete" in (brokers.root / "srv/4/output").read_text(), 90)
+        assert brokers.evaluate(AS_SEEN_FROM_OUTSIDE, 3) == "true"
+    finally:
+        brokers.kill(4)
