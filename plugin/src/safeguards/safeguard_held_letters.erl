@@ -136,18 +136,21 @@ settle(Number, Worker) ->
     {Letter, Others} = maps:take(Number, read(pendings, Worker)),
     write(#{pendings => Others, settled_ids => [read(consumed_msg_id, Letter) | read(settled_ids, Worker)]}, Worker).
 
-%% The confirm settles the letter. After a refusal, or while that queue is missing, the next look tries again.
+%% The confirm settles the letter. After a refusal, or while that queue is missing or has no room, the next look tries again.
 move(Number, Worker) ->
     QName = safeguard_unrouted:last_resort(read(queue_ref, Worker)),
 
-    case {read(pendings, Worker), rabbit_db_queue:get_targets([QName])} of
-        {#{Number := Letter} = Letters, [_] = Targets} ->
-            Sent = write(#{unsettled => [QName], rejected => [], publish_count => read(publish_count, Letter) + 1,
-                           last_published_at => os:system_time(millisecond)}, Letter),
-            Deliver = internal({deliver_to_queues, 4}),
-            Deliver(read(delivery, Letter), #{correlation => Number}, Targets, write(#{pendings => Letters#{Number := Sent}}, Worker));
-        _ ->
-            Worker
+    maybe
+        #{Number := Letter} = Letters ?= read(pendings, Worker),
+        [_] = Targets ?= rabbit_db_queue:get_targets([QName]),
+        true ?= safeguard_unrouted:has_room(QName, read(reason, Letter)),
+
+        Sent = write(#{unsettled => [QName], rejected => [], publish_count => read(publish_count, Letter) + 1,
+                       last_published_at => os:system_time(millisecond)}, Letter),
+        Deliver = internal({deliver_to_queues, 4}),
+        Deliver(read(delivery, Letter), #{correlation => Number}, Targets, write(#{pendings => Letters#{Number := Sent}}, Worker))
+    else
+        _ -> Worker
     end.
 
 %% ---- RabbitMQ's records ----

@@ -29,7 +29,7 @@ letter(Msg, Q, #resource{name = Exchange}) ->
     Dead = mc:set_ttl(undefined, mc:record_death(maxlen, (amqqueue:get_name(Q))#resource.name, Msg)),
     mc:set_annotation(?ANN_EXCHANGE, Exchange, mc:set_annotation(?ANN_ROUTING_KEYS, Keys, Dead)).
 
-%% Where letters without a route are discarded, the publisher is told instead.
+%% Where letters without a route are discarded or have no room, the publisher is told instead.
 targets(Letter, QName, XName) ->
     Routed = case rabbit_exchange:lookup(XName) of
                  {ok, Exchange} -> routes(Exchange, Letter);
@@ -38,8 +38,11 @@ targets(Letter, QName, XName) ->
     {_, Allowed} = safeguard_cycles:preview(maxlen, Letter, Routed),
 
     case rabbit_db_queue:get_targets(Allowed) of
-        [] -> rabbit_db_queue:get_targets([safeguard_unrouted:last_resort(QName)] -- [QName#resource{name = ?DISCARD}]);
-        Targets -> Targets
+        [] ->
+            Keepers = [safeguard_unrouted:last_resort(QName)] -- [QName#resource{name = ?DISCARD}],
+            rabbit_db_queue:get_targets([Keeper || Keeper <- Keepers, safeguard_unrouted:has_room(Keeper, maxlen)]);
+        Targets ->
+            Targets
     end.
 
 %% An exchange that the publisher has never heard of must not crash its channel.

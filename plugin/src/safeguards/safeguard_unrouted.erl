@@ -4,7 +4,7 @@
 %% They are stored whatever the limit of `dead-letter`, so those that their queue meant to drop get only half of it.
 -module(safeguard_unrouted).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([dead_letter_publish/6, with_dlx/4, publish/3, targets/1, last_resort/1, is_will/1]).
+-export([dead_letter_publish/6, with_dlx/4, publish/3, targets/1, last_resort/1, has_room/2, is_will/1]).
 
 %% DEAD_LETTER, DISCARD and QUORUM_QUEUES, rabbitmq_ec2/cluster/limits.py
 -define(DEAD_LETTER, <<"dead-letter">>).
@@ -56,17 +56,33 @@ targets({_, Targets} = Detected) ->
 keeping(#resource{name = ?DISCARD}, _, _) ->
     [];
 keeping(Keeper, QName, Reason) ->
-    case lists:member(Reason, ?DISCARD_REASONS) andalso queue_fullness:without_waiting(Keeper) >= ?SHARE of
-        true -> safeguard_dropped:count(QName), [];
-        false -> [Keeper]
+    case has_room(Keeper, Reason) of
+        true -> [Keeper];
+        false -> safeguard_dropped:count(QName), []
     end.
+
+%% Whether a last resort takes a letter with this reason. Its other half is for rejected and poison messages.
+-spec has_room(rabbit_amqqueue:name(), atom()) -> boolean().
+has_room(#resource{name = ?DISCARD}, _) -> true;
+has_room(Keeper, Reason) -> not lists:member(Reason, ?DISCARD_REASONS) orelse queue_fullness:without_waiting(Keeper) < ?SHARE.
 
 %% The queue for this one's letters without a route.
 -spec last_resort(rabbit_amqqueue:name()) -> rabbit_amqqueue:name().
 last_resort(QName) ->
-    case is_will(QName) of
+    case is_will(QName) orelse (keeper(QName) =:= ?DISCARD andalso not asks_to_keep(QName)) of
         true -> QName#resource{name = ?DISCARD};
-        false -> QName#resource{name = keeper(QName)}
+        false -> QName#resource{name = ?DEAD_LETTER}
+    end.
+
+%% `dead_lettering: false` is a default, which a queue's own exchange and strategy override.
+asks_to_keep(QName) ->
+    maybe
+        {ok, Q} ?= rabbit_amqqueue:lookup(QName),
+        true ?= queue_settings:has_own_exchange(Q),
+        Own = case rabbit_policy:name(Q) of ?DEFAULT_POLICY -> amqqueue:set_policy(Q, undefined); _ -> Q end,
+        queue_settings:own(<<"dead-letter-strategy">>, Own) =:= <<"at-least-once">>
+    else
+        _ -> false
     end.
 
 %% A delayed MQTT will is a dead letter of such a queue, and is only for the subscribers of that moment.

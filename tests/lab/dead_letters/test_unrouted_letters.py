@@ -6,13 +6,14 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
 import pytest
+from pika.exceptions import ChannelClosedByBroker
 
 from rabbitmq_ec2.cluster.held_dead_letters import held_dead_letters
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER
 from tests.lab.ordinary_applications import queue, to
 from tests.lab.queues.test_queue_semantics import depth, drain, eventually, management, send
 from tests.lab.support.brokers import broker_image, plain_brokers
-from tests.lab.teams.test_team_limits import deploy
+from tests.lab.teams.test_team_limits import MIB, deploy, fill
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("unrouted letters")]
 
@@ -118,6 +119,56 @@ def test_an_overflow_without_a_route_leaves_room_for_other_letters(broker, vhost
     assert 500 <= kept < 800
     reject(channel, "ring", 1)
     eventually(lambda: depth(channel, DEAD_LETTER) == kept + 1)
+
+
+def test_expired_letters_without_a_route_wait_once_they_fill_half(broker, vhost, channel):
+    deploy(broker, vhost, queues={"max_length": 1000})
+    queue(channel, "ticks", message_ttl=0, dead_letter_exchange="amq.direct")
+    send(channel, DEAD_LETTER, 500)
+
+    send(channel, "ticks", 200)
+    time.sleep(GRACE + 4)
+
+    moved = depth(channel, DEAD_LETTER) - 500
+    assert moved < 100
+    channel.queue_purge(DEAD_LETTER)
+    eventually(lambda: depth(channel, DEAD_LETTER) == 200 - moved, 3 * GRACE)
+
+
+def test_a_refused_message_without_a_route_leaves_room_for_other_letters(broker, vhost, channel):
+    deploy(broker, vhost, queues={"max_length": 1000})
+    queue(channel, "work", max_length=1, dead_letter_exchange="amq.direct")
+    publisher = channel.connection.channel()
+
+    def flood():
+        for _ in range(100):
+            send(publisher, "work", 20)
+            publisher.connection.sleep(0.1)
+
+    with pytest.raises(ChannelClosedByBroker, match="a full queue refused"):
+        flood()
+    assert 500 <= depth(channel, DEAD_LETTER) < 800
+
+
+def test_expired_letters_without_a_route_leave_half_of_the_budget(broker, vhost, channel):
+    deploy(broker, vhost, max_bytes=2 * MIB)
+    queue(channel, "ticks", queue_type="classic", message_ttl=0, dead_letter_exchange="amq.direct")
+
+    for _ in range(50):
+        fill(channel, "ticks", 1)
+        time.sleep(0.15)
+
+    assert 10 <= depth(channel, DEAD_LETTER) < 16
+
+
+def test_a_queue_that_asks_for_at_least_once_loses_none_where_dead_lettering_is_off(broker, vhost, channel):
+    deploy(broker, vhost, dead_lettering=False)
+    queue(channel, "work", dead_letter_exchange="amq.direct", dead_letter_strategy="at-least-once")
+    send(channel, "work", 20)
+
+    reject(channel, "work", 20)
+
+    eventually(lambda: depth(channel, DEAD_LETTER) == 20, 2 * GRACE)
 
 
 def test_restarts_of_a_consumer_lose_nothing_under_a_policys_own_exchange(broker, vhost, channel):
