@@ -111,10 +111,13 @@ def on_target(policies, vhost, kind, name):
     regular = [policy for policy in policies if policy["name"] not in limits.policies()] + cluster["policies"]
     found = oracle.effective(regular, oracle.operator_policies(cluster), vhost, kind, name)
 
-    # The plugin lets a queue with its own limit and exchange overflow as on stock RabbitMQ.
+    # The plugin lets a queue drop if its policy asks for it, and a classic one with its own limit and exchange.
     for own, definition in zip(oracle.winners(regular, vhost, kind, name, "4.3.5"), found, strict=True):
-        if own.get("dead-letter-exchange") == "dlx" and own.keys() & {"max-length", "max-length-bytes"}:
+        has_limit = own.keys() & {"max-length", "max-length-bytes"}
+        if kind == "classic" and has_limit and own.get("dead-letter-exchange") == "dlx":
             definition["overflow"] = own.get("overflow", "drop-head")
+        if own.get("overflow") == "drop-head":
+            definition["overflow"] = "drop-head"
     return found
 
 
