@@ -5,7 +5,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from urllib.parse import urlsplit
 
 import pika
@@ -19,6 +19,9 @@ pytestmark = pytest.mark.lab
 ALL_PROTOCOLS = 3
 """ETH_P_ALL of linux/if_ether.h."""
 
+SO_RCVBUFFORCE = 33
+"""Of asm-generic/socket.h."""
+
 BALANCER = "any.elb.eu-west-1.amazonaws.com"
 """A name that AWS could give the load balancer. The lab's is an address, which no certificate has."""
 
@@ -31,6 +34,7 @@ def seen(lab: Lab) -> Iterator[Callable[[bytes], bool]]:
         lab.paths.vpc_namespace,
         lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.ntohs(ALL_PROTOCOLS)),
     )
+    wire.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 64 << 20)  # a busy machine must not drop the one packet
     wire.settimeout(0.2)
     done = threading.Event()
 
@@ -47,6 +51,10 @@ def seen(lab: Lab) -> Iterator[Callable[[bytes], bool]]:
     def was_seen(text: bytes) -> bool:
         done.set()
         listener.join()
+        wire.setblocking(False)
+        with suppress(BlockingIOError):
+            while True:
+                packets.append(wire.recv(1 << 16))
         assert packets
         return any(text in packet for packet in packets)
 
