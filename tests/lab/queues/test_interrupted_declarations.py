@@ -29,11 +29,16 @@ Damage = fun(Name, States) ->
                || {Id, empty} <- Replicas],
     [ok = ra:stop_server(quorum_queues, Id) || {Id, stopped} <- Replicas],
     [ok = ra:force_delete_server(quorum_queues, Id) || {Id, S} <- Replicas, lists:member(S, [missing, empty])],
+    Empty = [{Node, ra:new_uid(Name), Config} || {ok, #{id := {_, Node}} = Config} <- Configs],
+    #{nodes := Ids} = State = amqqueue:get_type_state(Queue),
+    Recorded = State#{nodes := maps:merge(Ids, maps:from_list([{Node, UId} || {Node, UId, _} <- Empty]))},
+    ok = rabbit_db_queue:set(amqqueue:set_type_state(Queue, Recorded)),
     [ok = ra:start_server(quorum_queues, Config#{uid := UId, log_init_args := #{uid => UId}})
-     || {ok, Config} <- Configs, UId <- [ra:new_uid(Name)]]
+     || {_, UId, Config} <- Empty]
 end,
 """
-"""Empty replicas get new IDs, because Ra still holds the old ones' log entries in memory."""
+"""Empty replicas get new IDs, because Ra still holds the old ones' log entries in memory. They are recorded, as
+by a declaration, or they would count as a deleted queue's."""
 
 
 def states(brokers, name):
