@@ -74,13 +74,8 @@ keeps_backlog(Q) -> queue_settings:of_policy(<<"overflow">>, Q) =/= <<"drop-head
 
 is_within_limits(Q) ->
     case quorum_compat_queue:ask(quorum_compat_queue:leader(Q), overview, [], ?TIMEOUT) of
-        {ok, _, #{config := #{overflow_strategy := drop_head}}} ->
-            true;
-        {ok, _, #{config := #{max_length := MostMessages, max_bytes := MostBytes}} = Overview} ->
-            #{<<"max-length">> := Messages, <<"max-length-bytes">> := Bytes} = queue_settings:sizes(Overview),
-            Messages =< MostMessages andalso Bytes =< MostBytes;
-        _ ->
-            false
+        {ok, _, Overview} -> quorum_compat_maxlen:has_no_excess(Overview);
+        _ -> false
     end.
 
 is_active_everywhere() ->

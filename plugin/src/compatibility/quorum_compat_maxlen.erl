@@ -4,7 +4,7 @@
 %% No policy is stored: the guard of args_policy_lookup/3 supplies the value. A quorum queue's leader compares its settings
 %% with its own node's lookups every five seconds and writes any difference to the log, so its replicas agree.
 -module(quorum_compat_maxlen).
--export([check/1, asked/1, overflow/1, declaring/1]).
+-export([check/1, asked/1, drops_by_default/1, overflow/1, has_no_excess/1, declaring/1]).
 
 -import(queue_settings, [argument/2, of_policy/2, has_own_exchange/1]).
 
@@ -55,6 +55,11 @@ keeps_newest(Origin, Q) ->
         _ -> false
     end.
 
+%% Whether a quorum queue drops its oldest messages only because it has a limit. It never drops an excess to begin with.
+-spec drops_by_default(amqqueue:amqqueue()) -> boolean().
+drops_by_default(Q) ->
+    amqqueue:get_type(Q) =:= rabbit_quorum_queue andalso of_policy(?OVERFLOW, Q) =:= undefined andalso asked(Q) =/= [].
+
 has_limit_argument(Q) -> queue_settings:own_limits(amqqueue:set_policy(Q, undefined)) =/= #{}.
 
 may_dead_letter_overflow(Q) ->
@@ -68,7 +73,7 @@ asks_for_nacks(Q) -> queue_settings:asks_for(<<"reject-publish">>, Q).
 overflow(Q) ->
     case {amqqueue:get_type(Q), asked(Q)} of
         {rabbit_quorum_queue, []} -> [?DROP_HEAD || is_switched_by_0_13(Q)];
-        {rabbit_quorum_queue, Asked} -> [Overflow || get(?MODULE) =:= true orelse loses_no_letters(Q), Overflow <- Asked];
+        {rabbit_quorum_queue, Asked} -> [Overflow || get(?MODULE) =:= true orelse may_switch(Q), Overflow <- Asked];
         {_, Asked} -> Asked
     end.
 
@@ -88,12 +93,32 @@ is_switched_by_0_13(Q) ->
         _ -> false
     end.
 
-%% Drop-head ends at-least-once dead-lettering, which deletes the letters that have not been sent.
-loses_no_letters(Q) ->
+%% Drop-head ends at-least-once dead-lettering, which deletes the letters that have not been sent. It also deletes the
+%% excess of a queue that has refused for a while, as it does under a leader of release 0.13.
+may_switch(Q) ->
     case overview(Q) of
-        {ok, _, Overview} -> safeguard_inheritance:has_sent_all(quorum_compat_queue:leader(Q), Overview);
-        _ -> held_none_at_last_tick(Q)
+        {ok, _, Overview} ->
+            (not drops_by_default(Q) orelse has_no_excess(Overview))
+                andalso safeguard_inheritance:has_sent_all(quorum_compat_queue:leader(Q), Overview);
+        _ ->
+            held_none_at_last_tick(Q) andalso (not drops_by_default(Q) orelse had_no_excess_at_last_tick(Q))
     end.
+
+%% Whether drop-head would delete nothing at once, by a quorum queue's overview.
+-spec has_no_excess(map()) -> boolean().
+has_no_excess(#{config := #{overflow_strategy := drop_head}}) ->
+    true;
+has_no_excess(#{config := #{max_length := MostMessages, max_bytes := MostBytes}} = Overview) ->
+    #{<<"max-length">> := Messages, <<"max-length-bytes">> := Bytes} = queue_settings:sizes(Overview),
+    Messages =< MostMessages andalso Bytes =< MostBytes.
+
+had_no_excess_at_last_tick(Q) ->
+    QName = amqqueue:get_name(Q),
+    Messages = ets:lookup_element(queue_coarse_metrics, QName, 2, unknown),
+    Bytes = proplists:get_value(message_bytes_ready, ets:lookup_element(queue_metrics, QName, 2, [])),
+    Limit = fun(Key) -> rabbit_queue_type_util:args_policy_lookup(Key, fun erlang:min/2, Q) end,
+
+    lists:all(fun({Key, Size}) -> is_integer(Size) andalso Size =< Limit(Key) end, lists:zip(?LIMITS, [Messages, Bytes])).
 
 %% A leader that is only slow must not start to refuse. It updates its statistics just before it compares its settings.
 held_none_at_last_tick(Q) ->

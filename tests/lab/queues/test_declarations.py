@@ -385,6 +385,38 @@ def test_a_queue_of_an_earlier_release_keeps_its_backlog(broker, team, channel):
     assert "asks for overflow" not in warnings_for(broker, ring)
 
 
+def test_a_queue_that_has_refused_for_a_while_keeps_its_excess(team, channel):
+    """The policy stands in for a rollback: under a leader of release 0.13, this queue refuses too."""
+    queue = team.new_name()
+    declare(channel, queue, {"x-max-length": 3})
+    set_policy(team, queue, {"overflow": "reject-publish"})
+    assert send(channel, queue, 4) == 4
+
+    team.delete("policies", queue)
+
+    assert overflow(team, queue) == "reject_publish"
+    assert drain(channel, queue) == list(range(4))
+    assert overflow(team, queue) == "drop_head"
+    assert_drops_head(channel, queue)
+
+
+@pytest.mark.parametrize(("held", "expected"), [(3, '[<<"drop-head">>]'), (4, "[]")])
+def test_a_leader_that_does_not_answer_drops_only_if_it_had_no_excess(team, channel, held, expected):
+    queue = team.new_name()
+    declare(channel, queue, {"x-max-length": 3})
+    set_policy(team, queue, {"overflow": "reject-publish"})
+    assert send(channel, queue, held) == held
+    team.delete("policies", queue)
+    channel.connection.sleep(6)  # it updates its statistics
+
+    found = team.broker.evaluate(f"""
+        {{ok, Q}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"{team.name}">>, queue, <<"{queue}">>)),
+        sys:suspend(amqqueue:get_pid(Q)),
+        try quorum_compat_maxlen:overflow(Q) after sys:resume(amqqueue:get_pid(Q)) end.""")
+
+    assert found == expected
+
+
 @pytest.mark.parametrize("kind", ["quorum", "classic"])
 @pytest.mark.parametrize("target", ["missing", "unbound", "no queue", "itself"])
 def test_overflow_without_a_route_is_kept(team, channel, kind, target):
