@@ -89,13 +89,13 @@ append_new(QName, #{first := First, messages := Messages, via := Via} = Request)
                 false -> [{Number, {add, Message}} || {Number, Message} <- Open]
             end,
     New = [{Number, Message} || {Number, {add, Message}} <- Fates],
-    IsLimited = is_limited(Q, Request),
-    {Fitting, Excess} = case IsLimited andalso not IsStream andalso New =/= [] of true -> fit(New, room(Into), []); false -> {New, []} end,
+    {Limit, Fitting, Excess} = case IsStream orelse New =:= [] of true -> {applies, New, []}; false -> limit(Q, Into, New, Request) end,
     Fitting =:= [] orelse save(QName, Request, Tally#{sending := length(Fitting)}),
     {Refused, Unconfirmed} = case lists:keymember(stream_entry, 1, [Message || {_, Message} <- Fitting]) of
                                  true -> {[], message_backup_stream:append(Into, Fitting, ?SILENCE)};
-                                 false -> publish(Into, Fitting, IsLimited)
+                                 false -> publish(Into, Fitting, Limit =:= applies)
                              end,
+    Limit =:= paused andalso Unconfirmed =:= [] andalso quorum_compat_maxlen:resume(Into),
     Added = [Number || {Number, _} <- Fitting] -- (Refused ++ Unconfirmed),
     Failed = maps:from_keys(Excess ++ Refused ++ Unconfirmed, true),
     Position = max(Done, lists:min([First + length(Messages) | maps:keys(Failed)])),
@@ -195,11 +195,24 @@ save(QName, #{key := Key, via := Via}, #{position := Position} = Tally) ->
 
 %% ---- Limits. A quorum queue takes all that is sent before it says that it is full, and `drop-head` refuses nothing ----
 
+%% Whether the limit `applies`, is `ignored` or is `paused`; the messages to append; and the numbers of the rest.
+limit(Q, Into, New, #{running := IsRunning} = Request) ->
+    maybe
+        true ?= is_limited(Q, Into, Request),
+        {Fitting, Excess} = fit(New, room(Into), []),
+        case Excess =/= [] andalso not IsRunning andalso quorum_compat_maxlen:pause(Into) of
+            true -> {paused, New, []};
+            false -> {applies, Fitting, Excess}
+        end
+    else
+        false -> {ignored, New, []}
+    end.
+
 %% An empty queue may become as long again as it was, if that pushes nothing out. A classic queue cannot: it enforces its
 %% limit by itself.
-is_limited(_, #{running := false}) -> false;
-is_limited(Q, #{was_empty := true, via := none}) -> not (rejects(Q) andalso amqqueue:get_type(Q) =:= rabbit_quorum_queue);
-is_limited(_, _) -> true.
+is_limited(_, Into, #{running := false}) -> not rejects(Into);
+is_limited(Q, _, #{was_empty := true, via := none}) -> not (rejects(Q) andalso amqqueue:get_type(Q) =:= rabbit_quorum_queue);
+is_limited(_, _, _) -> true.
 
 -spec rejects(amqqueue:amqqueue()) -> boolean().
 rejects(Q) ->
@@ -207,10 +220,11 @@ rejects(Q) ->
     lists:prefix([<<"reject-publish">>], Overflows) andalso not lists:member(<<"drop-head">>, Overflows).
 
 %% The policies' value, which a quorum queue prefers, and then the argument. An exemption can let `drop-head` in the
-%% argument win at any time (quorum_compat_overflow).
+%% argument win at any time (quorum_compat_overflow), and a quorum queue may only be waiting to switch to it.
 overflows(Q) ->
     Arguments = [Value || {<<"x-overflow">>, _, Value} <- amqqueue:get_arguments(Q)],
-    [rabbit_policy:get(<<"overflow">>, quorum_compat_overflow:as_asked(<<"overflow">>, Q)) | Arguments] -- [undefined].
+    Coming = [<<"drop-head">> || amqqueue:get_type(Q) =:= rabbit_quorum_queue, quorum_compat_overflow:has_own_overflow(Q)],
+    [rabbit_policy:get(<<"overflow">>, quorum_compat_overflow:as_asked(<<"overflow">>, Q)) | Arguments ++ Coming] -- [undefined].
 
 %% A queue's free capacity: {Messages, Bytes, IsEmpty}.
 room(Q) ->

@@ -4,11 +4,13 @@
 %% the switch deletes held dead letters and any excess, so one that refuses must not carry that mark into a rollback.
 -module(quorum_compat_marks).
 -export([declared/1, restored/2, saved/1, origin/1, has_mark_of_0_13/1, is_marked/1, adopt/0]).
+-export([pause/2, paused_until/1]).
 %% For other nodes
 -export([is_active/0]).
 
 -define(OF_0_13, dead_letters_overflow).
 -define(ORIGIN, overflow_rules).
+-define(PAUSE, refuses_until).
 %% In a backup. Release 0.13 wrote `true`, and takes any value for its own mark.
 -define(DECLARED, <<"declared">>).
 %% Queues that one sweep adopts. Each is a write to the metadata store.
@@ -52,6 +54,15 @@ has_mark_of_0_13(Q) -> is_map_key(?OF_0_13, amqqueue:get_options(Q)).
 
 -spec is_marked(amqqueue:amqqueue()) -> boolean().
 is_marked(Q) -> origin(Q) =/= none orelse has_mark_of_0_13(Q).
+
+%% A queue that drops by default refuses instead for this many seconds from now. It ends by itself if the caller fails.
+-spec pause(rabbit_amqqueue:name(), integer()) -> term().
+pause(QName, Seconds) ->
+    Until = os:system_time(millisecond) + 1000 * Seconds,
+    rabbit_amqqueue:update(QName, fun(Q) -> amqqueue:set_options(Q, (amqqueue:get_options(Q))#{?PAUSE => Until}) end).
+
+-spec paused_until(amqqueue:amqqueue()) -> integer().
+paused_until(Q) -> maps:get(?PAUSE, amqqueue:get_options(Q), 0).
 
 %% Gives the quorum queues of earlier releases today's rules. Their leaders apply them within five seconds.
 %%

@@ -4,7 +4,7 @@
 %% No policy is stored: the guard of args_policy_lookup/3 supplies the value. A quorum queue's leader compares its settings
 %% with its own node's lookups every five seconds and writes any difference to the log, so its replicas agree.
 -module(quorum_compat_maxlen).
--export([check/1, asked/1, drops_by_default/1, overflow/1, has_no_excess/1, declaring/1]).
+-export([check/1, asked/1, drops_by_default/1, overflow/1, has_no_excess/1, declaring/1, pause/1, resume/1]).
 
 -import(queue_settings, [argument/2, of_policy/2, has_own_exchange/1]).
 
@@ -13,6 +13,8 @@
 -define(DROP_HEAD, <<"drop-head">>).
 %% Milliseconds for the answer of a queue. A policy change waits this long for each one that has none.
 -define(TIMEOUT, 2000).
+%% Seconds that a restore may need for one batch.
+-define(PAUSE, 300).
 
 %% Refuses a new quorum queue that expects refused messages in its dead-letter exchange. AMQP cuts a reply at 255 bytes.
 -spec check(amqqueue:amqqueue()) -> ok | {protocol_error, precondition_failed, string(), list()}.
@@ -73,7 +75,8 @@ asks_for_nacks(Q) -> queue_settings:asks_for(<<"reject-publish">>, Q).
 overflow(Q) ->
     case {amqqueue:get_type(Q), asked(Q)} of
         {rabbit_quorum_queue, []} -> [?DROP_HEAD || is_switched_by_0_13(Q)];
-        {rabbit_quorum_queue, Asked} -> [Overflow || get(?MODULE) =:= true orelse may_switch(Q), Overflow <- Asked];
+        {rabbit_quorum_queue, Asked} -> [Overflow || get(?MODULE) =:= true orelse (not is_paused(Q) andalso may_switch(Q)),
+                                                    Overflow <- Asked];
         {_, Asked} -> Asked
     end.
 
@@ -82,6 +85,33 @@ overflow(Q) ->
 declaring(Declare) ->
     put(?MODULE, true),
     try Declare() after erase(?MODULE) end.
+
+%% Makes a queue that drops by default refuse until resume/1, so that a restore can exceed its limit. Returns whether it does.
+-spec pause(amqqueue:amqqueue()) -> boolean().
+pause(Q) ->
+    maybe
+        true ?= drops_by_default(Q),
+        _ = quorum_compat_marks:pause(amqqueue:get_name(Q), ?PAUSE),
+
+        %% A leader that has not seen the mark yet would switch the queue back.
+        [{ok, ok}] ?= lists:usort(erpc:multicall(rabbit_nodes:list_running(), rabbit_khepri, fence, [?TIMEOUT], 2 * ?TIMEOUT)),
+        {ok, Paused} ?= quorum_compat_queue:lookup(amqqueue:get_name(Q)),
+        true ?= is_paused(Paused),
+
+        ok = rabbit_quorum_queue:policy_changed(amqqueue:set_pid(Paused, quorum_compat_queue:leader(Paused))),
+        {ok, #{config := #{overflow_strategy := reject_publish}}} ?= quorum_compat_queue:query(Paused, overview),
+        true
+    else
+        _ -> resume(Q), false
+    end.
+
+%% The queue still refuses for as long as it has an excess.
+-spec resume(amqqueue:amqqueue()) -> ok.
+resume(Q) ->
+    _ = drops_by_default(Q) andalso quorum_compat_marks:pause(amqqueue:get_name(Q), 0),
+    ok.
+
+is_paused(Q) -> os:system_time(millisecond) < quorum_compat_marks:paused_until(Q) andalso drops_by_default(Q).
 
 %% Such a queue stays as it is until it is adopted. A leader of 0.13 would switch it back, and delete what it then holds.
 is_switched_by_0_13(Q) ->

@@ -22,9 +22,10 @@ release(Before) ->
     maps:merge(maps:without(Failed, Now), maps:with(Failed, Before)).
 
 %% The replicas' IDs in the type state tell a queue from a deleted one of the same name. A queue that gets its
-%% drop-head from quorum_compat_maxlen also switches when it is adopted, or loses a leader of an earlier release.
+%% drop-head from quorum_compat_maxlen also switches when it is adopted, loses a leader of an earlier release, or
+%% has been paused for a restore.
 key(Q) ->
-    Leaders = [amqqueue:get_pid(Q) || _ <- quorum_compat_maxlen:asked(Q)],
+    Leaders = [{amqqueue:get_pid(Q), quorum_compat_marks:paused_until(Q)} || _ <- quorum_compat_maxlen:asked(Q)],
     {amqqueue:get_name(Q), erlang:phash2(amqqueue:get_type_state(Q)), Leaders}.
 
 may_have_switched(Q, unknown) ->
