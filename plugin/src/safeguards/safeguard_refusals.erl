@@ -1,8 +1,10 @@
 %% Decides what becomes of a message that a full queue refuses, if its publisher awaits no confirm. RabbitMQ discards it.
 %%
-%% It goes to the queue's own dead-letter exchange. If no queue has taken it, its publisher is told, unless each one has
-%% accepted the loss. All of this runs in the publisher's channel, session or connection, whose queue clients see to the
-%% targets' limits and flow control. A quorum queue's client refuses at once, and a classic queue answers later.
+%% It goes to the queue's own dead-letter exchange, unless the cluster's limit would thus end its TTL early. If no queue has
+%% taken it, its publisher is told, unless each one has accepted the loss.
+%%
+%% All of this runs in the publisher's channel, session or connection, whose queue clients see to the targets' limits and
+%% flow control. A quorum queue's client refuses at once, and a classic queue answers later.
 -module(safeguard_refusals).
 -include_lib("rabbit_common/include/resource.hrl").
 -export([enqueue/4, deliver/5, handle_event/4, report/5, tell_by/1, take_verdict/0]).
@@ -21,7 +23,7 @@
 -define(FULL, refusals_full).
 -define(VERDICT, refusals_verdict).
 -define(OPEN, refusals_open).
--define(ACCEPTS, refusals_accepts).
+-define(LIMITS, refusals_limits).
 
 %% Messages of which only some targets have refused so far. Flow control keeps a classic queue within fewer.
 -define(MOST_OPEN, 2000).
@@ -106,9 +108,11 @@ take_verdict() -> erase(?VERDICT).
 
 %% ---- One refusal ----
 
-refused(Refusal, #ticket{origin = none} = Ticket, {ok, State, Actions} = Result) ->
+refused(#refusal{queue = QName, message = Msg} = Refusal, #ticket{origin = none} = Ticket, {ok, State, Actions} = Result) ->
     maybe
-        {ok, Letter, [_ | _] = Targets} ?= safeguard_spills:route(Refusal#refusal.queue, Refusal#refusal.message),
+        {ok, Letter, [_ | _] = Targets} ?= safeguard_spills:route(QName, Msg),
+        true ?= not safeguard_spills:has_ttl(QName, Msg) orelse limit(Refusal) =/= of_cluster,
+
         Next = (new_ticket(Targets, Ticket#ticket.way))#ticket{origin = {Refusal, Ticket}},
         {ok, After, More} ?= rabbit_queue_type:deliver(Targets, Letter, #{mandatory => Next}, State),
         {ok, After, Actions ++ More}
@@ -130,7 +134,7 @@ lost(#refusal{queue = QName, message = Msg} = Refusal, #ticket{way = Way} = Tick
             put(?VERDICT, {return, Msg});
         {Refusals, _} ->
             safeguard_dropped:count(QName),
-            close(Way, lists:search(fun(One) -> not accepts_loss(One) end, Refusals))
+            close(Way, lists:search(fun(One) -> limit(One) =/= accepted end, Refusals))
     end.
 
 %% The message's refusals if this is that of its last target, and otherwise none.
@@ -168,26 +172,31 @@ close(Way, {value, #refusal{queue = #resource{name = Name}}}) ->
             put(?VERDICT, {Way, Text})
     end.
 
-%% ---- Whether a queue has accepted the loss ----
+%% ---- Which limit a queue has reached ----
 
-%% A flood asks once a second.
-accepts_loss(#refusal{queue = QName} = Refusal) ->
+%% That `of_cluster`, or its `own`, or its own at which it has `accepted` the loss. A flood asks once a second.
+limit(#refusal{queue = QName} = Refusal) ->
     Now = erlang:monotonic_time(millisecond),
-    Known = case get(?ACCEPTS) of {At, Recent} when Now - At < ?TIMEOUT -> {At, Recent}; _ -> {Now, #{}} end,
+    Known = case get(?LIMITS) of {At, Recent} when Now - At < ?TIMEOUT -> {At, Recent}; _ -> {Now, #{}} end,
 
     case Known of
-        {_, #{QName := Accepts}} ->
-            Accepts;
+        {_, #{QName := Limit}} ->
+            Limit;
         {Since, Others} ->
-            Accepts = case rabbit_amqqueue:lookup(QName) of {ok, Q} -> accepts_loss(Q, Refusal); _ -> true end,
-            put(?ACCEPTS, {Since, Others#{QName => Accepts}}),
-            Accepts
+            Limit = case rabbit_amqqueue:lookup(QName) of {ok, Q} -> limit(Q, Refusal); _ -> accepted end,
+            put(?LIMITS, {Since, Others#{QName => Limit}}),
+            Limit
     end.
 
-accepts_loss(Q, Refusal) ->
+limit(Q, Refusal) ->
     HasNoUseForIt = not queue_settings:has_own_exchange(Q) orelse queue_settings:asks_for(<<"reject-publish">>, Q),
     Own = queue_settings:own_limits(Q),
-    HasNoUseForIt andalso Own =/= #{} andalso not is_at_other_limit(Q, maps:without(maps:keys(Own), sizes(Q, Refusal))).
+
+    case Own =:= #{} orelse is_at_other_limit(Q, maps:without(maps:keys(Own), sizes(Q, Refusal))) of
+        true -> of_cluster;
+        false when HasNoUseForIt -> accepted;
+        false -> own
+    end.
 
 is_at_other_limit(Q, Sizes) ->
     IsReached = fun({Key, Size}) -> Limit = rabbit_policy:get(Key, Q), is_integer(Limit) andalso Size > Limit * ?LOW_LIMIT end,

@@ -2,7 +2,7 @@
 -module(safeguard_spills).
 -include_lib("rabbit/include/mc.hrl").
 -include_lib("rabbit_common/include/resource.hrl").
--export([route/2]).
+-export([route/2, has_ttl/2]).
 
 %% DISCARD, rabbitmq_ec2/cluster/limits.py
 -define(DISCARD, <<"dead-letter.discard">>).
@@ -19,6 +19,17 @@ route(QName, Msg) ->
         {ok, Letter, targets(Letter, QName, XName)}
     else
         _ -> none
+    end.
+
+%% Such a message may be a job that is to wait, and the exchange may lead to its workers.
+-spec has_ttl(rabbit_amqqueue:name(), mc:state()) -> boolean().
+has_ttl(QName, Msg) ->
+    maybe
+        undefined ?= mc:ttl(Msg),
+        {ok, Q} ?= rabbit_amqqueue:lookup(QName),
+        rabbit_queue_type_util:args_policy_lookup(<<"message-ttl">>, fun erlang:min/2, Q) =/= undefined
+    else
+        Other -> is_integer(Other)
     end.
 
 letter(Msg, Q, #resource{name = Exchange}) ->

@@ -19,6 +19,7 @@ from tests.lab.teams.test_team_limits import MIB, deploy, fill
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("refusals")]
 
 CAP = 1000
+HOUR = 3_600_000
 REASON = "a full queue refused a message; consume or purge queue"
 each_type = pytest.mark.parametrize("kind", ["quorum", "classic"])
 
@@ -189,6 +190,34 @@ def test_a_refused_message_goes_to_the_queues_own_exchange(team, channel, publis
     assert [*kept, int(first), *drain(channel, f"{name}.spill")] == list(range(200))
     assert [(death["queue"], death["reason"]) for death in properties.headers["x-death"]] == [(name, "maxlen")]
     assert (publisher.returned, dropped(team, name)) == ([], 0)
+
+
+@each_type
+@pytest.mark.parametrize("ttl_of", ["queue", "message"])
+def test_the_clusters_limit_ends_no_wait_early(channel, publisher, name, kind, ttl_of):
+    queue(channel, f"{name}.work")
+    full_at_the_cap(channel, name, kind, **to(f"{name}.work"), **({"message_ttl": HOUR} if ttl_of == "queue" else {}))
+    properties = pika.BasicProperties(expiration=str(HOUR) if ttl_of == "message" else None)
+
+    publisher.channel.basic_publish("", name, b"0", properties)
+
+    with pytest.raises(ChannelClosedByBroker, match=f"{REASON} '{name}'"):
+        publisher.settle(1)
+    assert depth(channel, f"{name}.work") == 0
+
+
+@pytest.mark.parametrize("limit", ["its own, with a TTL", "the cluster's, without one"])
+def test_other_refusals_are_still_dead_lettered(channel, publisher, name, limit):
+    queue(channel, f"{name}.spill")
+    if limit.startswith("its own"):
+        queue(channel, name, max_length=10, message_ttl=HOUR, **to(f"{name}.spill"))
+        send(channel, name, 20)
+    else:
+        full_at_the_cap(channel, name, "quorum", **to(f"{name}.spill"))
+
+    publisher.send(name, 20)
+
+    eventually(lambda: depth(channel, f"{name}.spill") == 20)
 
 
 def test_a_nacked_message_is_not_dead_lettered_too(channel, name):
