@@ -307,3 +307,22 @@ def test_a_settled_message_of_amqp_1_0_goes_to_the_queues_own_exchange(team, cha
 
     eventually(lambda: depth(channel, f"{name}.spill") == 20)
     assert drain(channel, f"{name}.spill") == list(range(20))
+
+
+@each_type
+def test_a_refused_link_ends_no_other_link(team, channel, name, kind):
+    full_at_the_cap(channel, name, kind)
+    queue(channel, f"{name}.healthy")
+
+    with team.client("amqp10") as client:
+        refused, healthy = (client.attach([], [f"/queues/{one}"], settled=True) for one in (name, f"{name}.healthy"))
+        for number in range(20):  # as if they were on their way when the link ended
+            for link in (refused, healthy):
+                client.transfer(link, client.message(str(number).encode(), {}), TRUE)
+            time.sleep(0.05)
+        with pytest.raises(RefusedError, match=REASON):
+            client.until(DETACH)
+
+        client.produce("", f"{name}.healthy", b"20", {})
+
+    assert drain(channel, f"{name}.healthy") == list(range(21))
