@@ -79,7 +79,10 @@ asks_to_keep(QName) ->
     maybe
         {ok, Q} ?= rabbit_amqqueue:lookup(QName),
         true ?= queue_settings:has_own_exchange(Q),
-        Own = case rabbit_policy:name(Q) of ?DEFAULT_POLICY -> amqqueue:set_policy(Q, undefined); _ -> Q end,
+        Own = case queue_settings:of_policy(<<"dead-letter-exchange">>, Q) of
+                  ?DISCARD -> amqqueue:set_policy(Q, undefined); % the cluster's, or a copy of it
+                  _ -> Q
+              end,
         queue_settings:own(<<"dead-letter-strategy">>, Own) =:= <<"at-least-once">>
     else
         _ -> false
