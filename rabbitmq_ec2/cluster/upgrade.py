@@ -28,7 +28,7 @@ FLAGS_REMEDY = (
     "Run `rabbitmqctl enable_feature_flag all` on a node. If khepri_db is listed, first let the archived "
     "delayed-message plugin deliver its messages: leaving Mnesia deletes them."
 )
-QUEUES_REMEDY = "Queues upgrade at their next leader election: run `rabbitmq-ec2 roll --env ENV`."
+QUEUES_REMEDY = "Queues upgrade at their next leader election: run `rabbitmq-ec2 roll --env ENV --yes`."
 
 
 class Blocker(NamedTuple):

@@ -152,7 +152,7 @@ def unfinished(name: str, mine: str, order: Order | None, wanted: Stored, now: d
 def _interrupted(secret: str, begun_at: datetime, now: datetime) -> str | None:
     if (now - begun_at).total_seconds() <= BROKEN_OFF_SECONDS:
         return None
-    return f"{secret}: the last rotation was interrupted. Resume it with `rotate {secret}`"
+    return f"{secret}: the last rotation was interrupted. Resume it with {_rotation(secret)}"
 
 
 def _rolled_back(secret: str, order: Order) -> str:
@@ -160,8 +160,8 @@ def _rolled_back(secret: str, order: Order) -> str:
 
 
 def _repair(secret: str, order: Order | None) -> str:
-    first = f"`rotate {secret} --revoke`, and then " if order and order.is_open else ""
-    return f"Fix it with {first}`rotate {secret}`"
+    first = f"{_revocation(secret)}, and then " if order and order.is_open else ""
+    return f"Fix it with {first}{_rotation(secret)}"
 
 
 def _overdue(secret: str, order: Order, now: datetime) -> str | None:
@@ -169,4 +169,12 @@ def _overdue(secret: str, order: Order, now: datetime) -> str | None:
     if order.retired_at or age <= order.keep_seconds + OVERDUE_SECONDS:
         return None
     what = f"clients still use the value replaced at {order.current_at}"
-    return f"{secret}: {what}. Revoke it with `rotate {secret} --revoke`"
+    return f"{secret}: {what}. Revoke it with {_revocation(secret)}"
+
+
+def _rotation(secret: str) -> str:
+    return f"`rabbitmq-ec2 rotate {secret} --env ENV --yes`"
+
+
+def _revocation(secret: str) -> str:
+    return f"`rabbitmq-ec2 rotate {secret} --revoke --env ENV --yes`"

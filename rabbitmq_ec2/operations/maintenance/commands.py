@@ -233,7 +233,7 @@ def lock_show(env: Env = "local", as_json: Json = False) -> None:
         lock = held.lock
         lines = [
             f"held by {lock.holder_node} ({lock.holder_instance}) for {held.age_seconds:.0f} s: {lock.reason}",
-            held.reason_to_keep or "the lock is stale: `lock break` frees it",
+            held.reason_to_keep or f"the lock is stale: `rabbitmq-ec2 lock break --env {env} --yes` frees it",
         ]
     show({"lock": asdict(held) if held else None}, as_json, lines)
 

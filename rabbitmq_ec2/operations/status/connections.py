@@ -27,7 +27,8 @@ def connection_status(broker: Broker, running: Mapping[str, bool]) -> tuple[dict
     except Unreachable as error:
         return {}, [f"connections are unavailable: {error}"]
     counts = {member: len(names) for member, names in found.items()}
-    return counts, ["connections are skewed; `rabbitmq-ec2 rebalance` spreads them"] if is_skewed(counts) else []
+    warning = "connections are skewed; `rabbitmq-ec2 rebalance --env ENV --yes` spreads them"
+    return counts, [warning] if is_skewed(counts) else []
 
 
 def is_skewed(counts: Mapping[str, int]) -> bool:

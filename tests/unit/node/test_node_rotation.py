@@ -348,7 +348,7 @@ def test_a_change_that_stopped_half_way_is_told_until_a_rotation_ends_it(
     world.clock.sleep(301)
     [told] = rotations.unfinished()
     assert told.startswith(f"administrator: {said}")
-    assert "`rotate administrator`" in told
+    assert "`rabbitmq-ec2 rotate administrator --env ENV --yes`" in told
     rotate(world)
     assert rotations.unfinished() == []
 

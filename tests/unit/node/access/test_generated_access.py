@@ -161,7 +161,8 @@ class History:
         cluster.store.lag = lambda: 0
         for _ in range(2):  # a resumed rotation can leave clients on the old login
             cluster.wait(6 * DAY)
-            for name, revoke in re.findall(r"`rotate (\S+)( --revoke)?`", " ".join(cluster.warnings())):
+            told = " ".join(cluster.warnings())
+            for name, revoke in re.findall(r"`rabbitmq-ec2 rotate (\S+)( --revoke)? --env ENV --yes`", told):
                 assert cluster.rotate(name, revoke=bool(revoke)) == 0
 
         cluster.wait(6 * DAY)

@@ -80,7 +80,8 @@ def test_a_scheduled_rotation_that_a_deployment_overtakes_fails_and_status_has_t
     cluster.wait(600)
     assert cluster.login("orders") == old
     assert cluster.accepts(old)
-    assert cluster.warnings() == ["orders: the last rotation was interrupted. Resume it with `rotate orders`"]
+    remedy = "Resume it with `rabbitmq-ec2 rotate orders --env ENV --yes`"
+    assert cluster.warnings() == [f"orders: the last rotation was interrupted. {remedy}"]
 
     assert cluster.rotate("orders") == 0
     cluster.wait(3 * DAY)

@@ -75,7 +75,8 @@ def test_a_rollback_to_a_revoked_value_is_reported_and_not_applied(cluster, user
     cluster.boot()
     cluster.wait(DAY)
     assert list(map(cluster.accepts, cluster.all_logins(user))) == [False, True]
-    assert cluster.warnings() == [f"{user}: the secret was rolled back to a revoked value. Fix it with `rotate {user}`"]
+    remedy = f"Fix it with `rabbitmq-ec2 rotate {user} --env ENV --yes`"
+    assert cluster.warnings() == [f"{user}: the secret was rolled back to a revoked value. {remedy}"]
 
 
 @EACH_USER

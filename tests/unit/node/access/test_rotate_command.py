@@ -113,7 +113,7 @@ def test_an_overdue_login_is_reported_until_it_is_revoked(cluster, user):
 
     cluster.wait(DAY)
     [warning] = cluster.warnings()
-    assert f"`rotate {user} --revoke`" in warning
+    assert f"`rabbitmq-ec2 rotate {user} --revoke --env ENV --yes`" in warning
     cluster.rotate(user, revoke=True)
     assert cluster.warnings() == []
 
