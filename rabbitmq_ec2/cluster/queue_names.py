@@ -11,7 +11,7 @@ from rabbitmq_ec2.cluster.health import NAMED_QUEUES
 MAX_BYTES = 255
 """RabbitMQ replaces a longer internal name with a unique one."""
 
-RUNBOOK = "CHANGELOG.md#queues-that-share-a-name"
+RUNBOOK = "docs/recovery.md#queues-that-share-a-name"
 
 
 def internal_name(vhost: str, queue: str = "") -> str:

@@ -33,7 +33,8 @@ OF_DELETED_FILES = (
 
 
 def runbook():
-    section = (PROJECT / "CHANGELOG.md").read_text().split("## Queues that share a name\n")[1].split("\n## ")[0]
+    page = (PROJECT / "docs/recovery.md").read_text()
+    section = page.split("## Queues that share a name\n")[1].split("\n## ")[0]
     return re.findall(r"^ +sudo rabbitmqctl (.*)$", section, re.MULTILINE)
 
 
