@@ -342,8 +342,17 @@ def test_a_virtual_host_that_is_not_declared_is_inspected_and_deleted(operator, 
 
 
 def test_no_command_was_left_out(operator):
-    """test_stuck_teams.py and monitoring/test_stopped_queues.py cover two sections each."""
+    """test_stuck_teams.py and monitoring/test_stopped_queues.py cover two sections each.
+
+    upgrade/test_diverged_replicas.py covers the fifth.
+    """
     sections = (PROJECT / "docs/runbook.md").read_text().split("\n## ")
-    others = ("Stuck dead letters", "Stopped virtual host", "Hung queues", "Consumers get no messages")
+    others = (
+        "Stuck dead letters",
+        "Stopped virtual host",
+        "Hung queues",
+        "Consumers get no messages",
+        "Diverged replicas",
+    )
     own = "".join(section for section in sections if not section.startswith(others))
     assert {command for command in COMMANDS - operator.has_run if command in own} == NOT_RUN
