@@ -63,7 +63,9 @@ class PluginParts(Section):
         "global prefetch, and transactions that fail at a full queue.",
     )
     backup: bool = Field(
-        default=True, description="The API that backs up and restores messages. Off needs backup.messages: false."
+        default=True,
+        description="The API that backs up and restores messages, which `messages`, `status --teams` and "
+        "`dead-letters --user` also need. Off needs backup.messages: false.",
     )
     failover: bool | None = Field(
         default=None,
