@@ -47,6 +47,8 @@ class Ledger:
     rolled_back: list[str] = field(default_factory=list)
     """Users whose secret seemed to hold a revoked value. Unlike a problem, that fails no deployment."""
     losses: list[Loss] = field(default_factory=list)
+    problem_users: list[str] = field(default_factory=list)
+    """For each of `problems`, the user that it is about, or an empty string."""
 
     @classmethod
     def read(cls, table: Table) -> Ledger:
@@ -57,7 +59,13 @@ class Ledger:
         owned = {Key(*key) for key in found["owned"]}
         rolled_back = found.get("rolled_back", [])
         losses = [Loss(*loss) for loss in found.get("losses", [])]
-        return cls(owned, found["applied"], found["pending_versions"], found["problems"], rolled_back, losses)
+        problems = found["problems"]
+        users = found.get("problem_users") or [_named_user(text) for text in problems]
+        return cls(owned, found["applied"], found["pending_versions"], problems, rolled_back, losses, users)
+
+    def problem_of(self, user: str) -> str | None:
+        """Why the last pass could not apply this user, if that was recorded."""
+        return next((text for text, about in zip(self.problems, self.problem_users) if about == user), None)
 
     def packed(self) -> str:
         """The stored form, which is equal for equal ledgers."""
@@ -73,3 +81,9 @@ class Ledger:
             return vhost is not None and key.name not in getattr(vhost, key.kind)
 
         return sorted(key for key in self.owned if key.kind in HOLD_MESSAGES and is_orphan(key))
+
+
+def _named_user(problem: str) -> str:
+    """Nodes before release 0.14 store the user only in the text, as `user NAME: ...`."""
+    kind, _, name = problem.partition(":")[0].partition(" ")
+    return name if kind == "user" else ""

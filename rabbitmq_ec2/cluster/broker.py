@@ -324,12 +324,13 @@ def _refusal(method: str, path: str, answer: Answer) -> Unreachable:
     if not 400 <= answer.status < 500:
         return _failure(method, path, answer)
     reason = answer.body.get("reason", answer.body) if isinstance(answer.body, dict) else answer.body
-    return Rejected(f"{method} /api/{path}: HTTP {answer.status}: {' '.join(str(reason).split())[:400]}")
+    line = " ".join(str(reason).split())
+    return Rejected(f"{method} /api/{path}: HTTP {answer.status}: {line[:400]}", status=answer.status, reason=line)
 
 
 def _failure(method: str, path: str, answer: Answer) -> Unreachable:
     kind = ServerError if answer.status in _CRASHED else Unreachable
-    return kind(f"{method} /api/{path}: HTTP {answer.status}: {str(answer.body)[:200]}")
+    return kind(f"{method} /api/{path}: HTTP {answer.status}: {str(answer.body)[:200]}", status=answer.status)
 
 
 def _is_usable(body: Any) -> bool:

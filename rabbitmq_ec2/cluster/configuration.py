@@ -88,8 +88,8 @@ class Queues:
         """The limit for one stream."""
         return min(self.max_length_bytes, self.max_stream_bytes or self.max_length_bytes)
 
-    def __repr__(self) -> str:
-        """Without unset limits: the digest of this text tells an upgrade whether the limits have changed."""
+    def digest_text(self) -> str:
+        """A stored format, without unset limits: its digest tells an upgrade whether the limits have changed."""
         return f"Queues({', '.join(f'{name}={value}' for name, value in vars(self).items() if value is not None)})"
 
 

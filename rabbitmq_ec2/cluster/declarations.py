@@ -49,14 +49,23 @@ class VirtualHost:
     queues: Mapping[str, Item] = field(default_factory=dict)
     bindings: Sequence[Item] = ()
     monitored_queues: Sequence[str] = ()
-    max_bytes: int | None = field(default=None, repr=False)
-    """The budget for all its queues. Not in `repr`, whose digest tells an upgrade which virtual hosts have changed."""
-    max_channels: int | None = field(default=None, repr=False)
-    max_consumers: int | None = field(default=None, repr=False)
-    max_retained_messages: int | None = field(default=None, repr=False)
-    max_retained_bytes: int | None = field(default=None, repr=False)
-    delivery_limits: Mapping[str, int] = field(default_factory=dict, repr=False)
+    max_bytes: int | None = None
+    """The budget for all its queues."""
+    max_channels: int | None = None
+    max_consumers: int | None = None
+    max_retained_messages: int | None = None
+    max_retained_bytes: int | None = None
+    delivery_limits: Mapping[str, int] = field(default_factory=dict)
     """The delivery limit for each queue name or wildcard; -1 means no limit."""
+
+    def digest_text(self) -> str:
+        """A stored format, without later fields: its digest tells an upgrade which virtual hosts have changed."""
+        return (
+            f"VirtualHost(owner={self.owner!r}, default_queue_type={self.default_queue_type!r}, "
+            f"caps={self.caps.digest_text()}, dead_lettering={self.dead_lettering!r}, limits={self.limits!r}, "
+            f"policies={self.policies!r}, exchanges={self.exchanges!r}, queues={self.queues!r}, "
+            f"bindings={self.bindings!r}, monitored_queues={self.monitored_queues!r})"
+        )
 
 
 @dataclass(frozen=True)

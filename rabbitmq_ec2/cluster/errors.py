@@ -34,7 +34,15 @@ class Conflict(NotYet):
 
 
 class Unreachable(NotYet):
-    """RabbitMQ or Consul on this host does not answer, or answers with an error."""
+    """RabbitMQ or Consul on this host does not answer, or answers with an error.
+
+    `status` is the HTTP status of RabbitMQ's answer, or 0 without one. `reason` is the whole reason of a refusal.
+    """
+
+    def __init__(self, *args: object, status: int = 0, reason: str = "") -> None:
+        super().__init__(*args)
+        self.status = status
+        self.reason = reason
 
 
 class ServerError(Unreachable):

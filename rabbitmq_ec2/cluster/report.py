@@ -160,3 +160,13 @@ class QueueReport:
     fullest: Sequence[dict[str, Any]] = ()
     """The queues that it leads and that are closest to a limit of their virtual host: `vhost`, `name`, the `setting`,
     its `limit`, and the `percent` used. Empty for agents before release 0.10."""
+    rotation_blocks_joining: bool | None = None
+    """Whether one of `unfinished` may give a replacement another shared key than its peers. None before 0.14."""
+
+    @property
+    def keeps_replacements_out(self) -> bool:
+        """`rotation_blocks_joining`, which older agents say only in the words of `unfinished`."""
+        if self.rotation_blocks_joining is not None:
+            return self.rotation_blocks_joining
+        shared = ("erlang-cookie:", "consul-gossip-key:")
+        return any(what.startswith(shared) and "still use" not in what for what in self.unfinished)

@@ -87,7 +87,7 @@ class UserRotation(Rotation):
         ledger = Ledger.read(self._table)
         if version in ledger.pending_versions:
             return None
-        return next((one for one in ledger.problems if one.startswith(f"user {self.name}:")), "not yet applied")
+        return ledger.problem_of(self.name) or "not yet applied"
 
     def _may_replace(self, version: str, current: GetSecretValueResponseTypeDef) -> bool:
         """False if a deployment has rewritten the secret since this rotation copied its fields.

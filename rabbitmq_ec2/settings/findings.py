@@ -39,6 +39,8 @@ class Finding:
     value: str | None = None
     line: int | None = None
     """Counts from 1. `value` and `line` are None where a file has no such place."""
+    node: str | None = None
+    """The node whose own fault it is. None for what a team can cause, or what replacing all nodes may fix."""
 
     def as_dict(self, *keys: str) -> dict[str, Any]:
         """For `--json`: severity, what, and the other keys that the command offers."""

@@ -4,7 +4,7 @@
 %% fails the second declaration only if all of the first queue's replicas run. It replaces any that is stopped.
 -module(quorum_names).
 -include_lib("rabbit_common/include/resource.hrl").
--export([declare/2, is_shared/1, recorded_ids/1, is_name_of/3]).
+-export([declare/2, is_taken/1, is_shared/1, recorded_ids/1, is_name_of/3]).
 
 %% Milliseconds for the metadata store, as RabbitMQ allows it, and for a peer.
 -define(FENCE, 30000).
@@ -32,6 +32,11 @@ declare(QName, Declare) ->
         {returned, Result} -> Result;
         {raised, Class, Reason, Stack} -> erlang:raise(Class, Reason, Stack)
     end.
+
+%% Whether a result of declare/2 is its refusal of a name that is taken.
+-spec is_taken(term()) -> boolean().
+is_taken({protocol_error, precondition_failed, ?TAKEN, _}) -> true;
+is_taken(_) -> false.
 
 with_retry(QName, Declare) ->
     case unless_taken(QName, Declare) of

@@ -49,9 +49,9 @@ create(Declare, Q, Node) ->
                  rabbit_quorum_queue -> quorum_names:declare(amqqueue:get_name(Q), fun() -> quorum_compat_maxlen:declaring(Create) end);
                  _ -> Create()
              end,
-    case Result of
-        {protocol_error, precondition_failed, "choose another name" ++ _, _} -> for_import(Result);
-        _ -> Result
+    case quorum_names:is_taken(Result) of
+        true -> for_import(Result);
+        false -> Result
     end.
 
 %% An import of definitions, which runs in a worker pool, ignores a refusal unless it is raised.

@@ -39,6 +39,13 @@ class State:
     """Whether the last backup lacks something while a node was down or being replaced. It is repeated afterward."""
     excused_until: str = ""
     """Until then, what it lacks raises no alarm, because the repetition may still save it."""
+    gave_way: bool | None = None
+    """Whether the last attempt failed because its node was being replaced. None if it did not fail, or before 0.14."""
+
+    @property
+    def was_interrupted_by_drain(self) -> bool:
+        """That is routine in a roll. Nodes before release 0.14 say it only in the words of `error`."""
+        return self.error.startswith("gave way") if self.gave_way is None else self.gave_way
 
     @property
     def problem(self) -> str:

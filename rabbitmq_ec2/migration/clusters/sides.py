@@ -151,7 +151,7 @@ def remove(broker: Broker, path: str) -> None:
     try:
         broker.change("DELETE", path, None)
     except Unreachable as error:
-        if "HTTP 404" not in str(error):
+        if error.status != 404:
             raise
 
 

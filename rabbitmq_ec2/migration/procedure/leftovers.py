@@ -64,7 +64,7 @@ def full_queues(
             if place not in found and _allows_peek(view, place) and side.broker.peek(*place):
                 found[place] = 1
         except (Rejected, ServerError) as error:
-            if "HTTP 404" not in str(error):  # it has expired meanwhile
+            if error.status != 404:  # it has expired meanwhile
                 errors[place] = str(error)
 
     texts = [f"queue {name} ({vhost}) looks empty, but cannot be read: {why}" for (vhost, name), why in errors.items()]

@@ -43,6 +43,10 @@ REPEAT_WITHIN = timedelta(hours=1)
 """Enough for a rolling update to end, and for the backup to be repeated."""
 
 
+class _GaveWay(NotYet):
+    """The copy was stopped so that its node can drain."""
+
+
 def setting(host: Host, tag: str) -> float:
     """A number in the bucket's tags."""
     tags = host.aws.s3.get_bucket_tagging(Bucket=host.instance.backup_bucket)["TagSet"]
@@ -67,7 +71,7 @@ def take(host: Host, kind: str, progress: Callable[[int], None] | None = None) -
         state = _take(host, kind, last, "" if progress else last.digest, progress or (lambda _: None))
     except Exception as error:  # whatever it is, `status` and `backup create` must show it
         log.warning("backup of %s failed: %r", kind, error)
-        state = replace(last, error=str(error) or type(error).__name__)
+        state = replace(last, error=str(error) or type(error).__name__, gave_way=isinstance(error, _GaveWay))
     host.table.put(f"backup/{kind}", asdict(state))
     return state
 
@@ -145,7 +149,7 @@ def _messages(host: Host, progress: Callable[[int], None]) -> Iterator[Frame]:
             if kind == archive.FAILED:
                 raise NotYet(payload.decode())
             if host.leaving.is_set() and host.stopping.is_set():  # the wait for its turn can take an hour
-                raise NotYet("gave way because this node is being replaced")
+                raise _GaveWay("gave way because this node is being replaced")
             size += len(payload)
             if host.clock.monotonic() - reported > PROGRESS_SECONDS:
                 progress(size)

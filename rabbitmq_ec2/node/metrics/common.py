@@ -151,6 +151,7 @@ class CommonMetrics:
             self._hung,
             self._replace_first,
             fullest=self._fullest,
+            rotation_blocks_joining=self._rotations.blocks_joining,
         )
         try:
             table.put(f"queues/{host.node}", asdict(mine))

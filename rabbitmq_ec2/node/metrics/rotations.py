@@ -13,7 +13,7 @@ from rabbitmq_ec2.cluster.aws import AwsError
 from rabbitmq_ec2.cluster.clock import parse_stamp
 from rabbitmq_ec2.cluster.errors import NotYet
 from rabbitmq_ec2.cluster.journal import log
-from rabbitmq_ec2.cluster.rotation import USERS, Order, Orders, other_name
+from rabbitmq_ec2.cluster.rotation import SHARED_KEYS, USERS, Order, Orders, other_name
 from rabbitmq_ec2.cluster.user_secrets import UserOrders, secret_name
 from rabbitmq_ec2.node.credentials import logins
 from rabbitmq_ec2.node.host import Host
@@ -47,10 +47,13 @@ class Rotations:
         self._host, self._orders = host, Orders(host.table, host.clock)
         self._current: dict[str, Stored] = {}
         self._looked_at: dict[str, float] = {}
+        self.blocks_joining = False
+        """Whether `unfinished` last found that a replacement may get another shared key than its peers have."""
 
     def unfinished(self) -> list[str]:
         """A sentence for each: what is wrong, and what to do. What cannot be read is left out."""
         found: list[str] = []
+        self.blocks_joining = False
         with self._tolerating():
             for check in self._checks():
                 with self._tolerating():
@@ -79,7 +82,11 @@ class Rotations:
             yield partial(self._of_application, user, order, seems_rolled_back=user in rolled_back)
 
     def _of_cluster(self, name: str, mine: str, order: Order | None) -> str | None:
-        found = unfinished(name, mine, order, self._wanted(name, mine, order), self._host.clock.now())
+        wanted = self._wanted(name, mine, order)
+        found = unfinished(name, mine, order, wanted, self._host.clock.now())
+        if found and name in SHARED_KEYS and not _is_applied(mine, order, wanted):
+            self.blocks_joining = True
+
         is_rotating = order is not None and not order.retired_at
         if found or is_rotating or name not in USERS:
             return found
@@ -147,6 +154,12 @@ def unfinished(name: str, mine: str, order: Order | None, wanted: Stored, now: d
     if order and order.is_open:
         return f"{secret}: the secret was edited or rolled back during a rotation. {_repair(secret, order)}"
     return f"{secret}: the current value was never applied to the cluster. {_repair(secret, order)}"
+
+
+def _is_applied(mine: str, order: Order | None, wanted: Stored) -> bool:
+    """Then at most the revocation of the old value is overdue, which keeps no node out."""
+    is_current = order is None or (bool(order.current_at) and not order.has_revoked(wanted.version, wanted.created_at))
+    return is_current and mine == wanted.version
 
 
 def _interrupted(secret: str, begun_at: datetime, now: datetime) -> str | None:

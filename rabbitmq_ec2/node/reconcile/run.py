@@ -23,6 +23,7 @@ class Problem(NamedTuple):
     vhost: str | None
     is_final: bool
     is_cap: bool
+    user: str
 
 
 @dataclass
@@ -51,4 +52,5 @@ class Run:
         except (Unreachable, Refusal, *AwsError, *_UNEXPECTED_DATA) as error:
             subject = step or (f"user {user}" if vhost is None else f"virtual host {vhost}")
             text = repr(error) if isinstance(error, _UNEXPECTED_DATA) else str(error)
-            self.problems.append(Problem(f"{subject}: {text}", vhost, isinstance(error, (Rejected, Refusal)), is_cap))
+            is_final = isinstance(error, (Rejected, Refusal))
+            self.problems.append(Problem(f"{subject}: {text}", vhost, is_final, is_cap, user))

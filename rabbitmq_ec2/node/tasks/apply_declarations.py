@@ -66,6 +66,7 @@ class ApplyDeclarations:
         try:
             self._apply(run, revision, has_succeeded=request.get("problems") == [])
             run.ledger.problems = [problem.text for problem in run.problems[:MAX_PROBLEMS]]
+            run.ledger.problem_users = [problem.user for problem in run.problems[:MAX_PROBLEMS]]
         finally:
             run.save_ledger()
         if "problems" not in request:
@@ -83,10 +84,9 @@ class ApplyDeclarations:
 
     def _begin(self, revision: Revision) -> None:
         self._topology = Topology(revision.declared)
-        self._digests = {
-            name: hashlib.sha256(repr(vhost).encode()).hexdigest()[:16]
-            for name, vhost in (*revision.declared.virtual_hosts.items(), (_DEFAULTS, revision.declared.queues))
-        }
+        texts = {name: vhost.digest_text() for name, vhost in revision.declared.virtual_hosts.items()}
+        texts[_DEFAULTS] = revision.declared.queues.digest_text()
+        self._digests = {name: hashlib.sha256(text.encode()).hexdigest()[:16] for name, text in texts.items()}
         self._failing_since: float | None = None
         self._revision, self._begun_at = revision.id, self._host.clock.now()
 

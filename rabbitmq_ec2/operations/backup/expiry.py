@@ -1,7 +1,7 @@
 """Keeps queues from expiring during a restore. RabbitMQ counts `expires` from a queue's last use by a client."""
 
+import json
 import math
-import re
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -87,13 +87,13 @@ class Renewal:
             self._ended.wait(ROUND_SECONDS)
 
     def _renew(self, leases: Sequence[Lease]) -> list[Lease]:
-        """Returns those that failed: all, unless the plugin's whole list of their positions arrives."""
+        """Returns those that failed: all, unless the plugin lists their positions."""
         now, failed = time.monotonic(), []
         try:
             if leases:
                 self._broker.change("POST", LEASES_API, {"queues": [lease.queue for lease in leases]})
         except Unreachable as error:
-            listed = re.search(r"not_renewed \[([\d,]+)\]", str(error))
-            failed = [leases[int(position)] for position in listed[1].split(",")] if listed else list(leases)
+            code, _, positions = error.reason.partition(" ")
+            failed = [leases[at] for at in json.loads(positions)] if code == "not_renewed" else list(leases)
         self._renewed |= dict.fromkeys(set(leases).difference(failed), now)
         return failed

@@ -304,7 +304,7 @@ def _refusal(broker: Broker, method: str, path: str, body: Mapping[str, Any]) ->
     try:
         broker.change(method, path, body, timeout=TIMEOUT_SECONDS)
     except Unreachable as error:
-        return printable(str(error).partition(": HTTP 400: ")[2]) or _own_failure(broker, error)
+        return printable(error.reason[:400]) if error.status == 400 and error.reason else _own_failure(broker, error)
     return ""
 
 

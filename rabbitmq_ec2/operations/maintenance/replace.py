@@ -24,9 +24,6 @@ POLL_SECONDS = 2.0
 OF_ROTATIONS = ("-rotation-function:", "-unfinished-rotation:")
 """Alarms that only another rotation ends."""
 
-JOIN_SECRETS = ("erlang-cookie:", "consul-gossip-key:")
-"""A replacement cannot join its peers with another value of these than theirs."""
-
 Say = Callable[[str], None]
 
 
@@ -48,11 +45,7 @@ def objections(seen: Survey, but: Sequence[str] = ()) -> list[str]:
 
 def _makes_loss_unsafe(seen: Survey, alarm: str) -> bool:
     kind = alarm_kind(seen.cluster, alarm.partition(":")[0])
-    if kind != "unfinished-rotation":
-        return kind in BLOCKING
-
-    # An old value that is only overdue for revocation keeps no node out.
-    return any(what.startswith(JOIN_SECRETS) and "still use" not in what for what in seen.unfinished_rotations())
+    return seen.keeps_replacements_out() if kind == "unfinished-rotation" else kind in BLOCKING
 
 
 def objections_to_replacing(seen: Survey, node: Node) -> list[str]:
@@ -66,8 +59,7 @@ def objections_to_replacing(seen: Survey, node: Node) -> list[str]:
 
 def remedied_by_replacing(seen: Survey, node: Node) -> tuple[str, ...]:
     """Alarms whose runbook remedy is a new instance. None counts while a peer has a problem of its own."""
-    peers = tuple(f"{other.name}:" for other in seen.nodes if other.name != node.name)
-    if any(finding.what.startswith(peers) for finding in seen.findings):
+    if any(finding.node not in (None, node.name) for finding in seen.findings):
         return ()
     return ("-efs-write-time:",)
 

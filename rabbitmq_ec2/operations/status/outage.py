@@ -1,7 +1,4 @@
-"""What `status` says first: the one cause behind many findings, and what to do about it.
-
-No text begins with a node's name, which `maintenance.replace` takes for a fault of that node's own.
-"""
+"""What `status` says first: the one cause behind many findings, and what to do about it."""
 
 from collections.abc import Mapping, Sequence
 

@@ -2,7 +2,7 @@
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any
@@ -98,7 +98,7 @@ class BrokerView:
         return [f"{part} on {', '.join(n for p, n in found if p == part)}" for part in sorted(dict(found))]
 
     def plugin_faults(self) -> list[str]:
-        """No text begins with a node's name, which would keep `roll` from deploying the fix."""
+        """A line for each part that has failed, and for each problem that a node's plugin reports."""
         problems = [f"plugin on {one['node']}: {one['problem']}" for one in self.plugin if one["problem"]]
         return [f"plugin part failed: {part}" for part in self.plugin_parts("failed")] + problems
 
@@ -160,16 +160,25 @@ class Survey:
     @property
     def findings(self) -> list[Finding]:
         """Everything that is wrong or unknown, beginning with the cause of an outage; empty for a healthy cluster."""
-        degraded = [f"{node.name}: {node.progress}" for node in self.nodes if not node.is_ready]
-        degraded += self.broker_objections() + self.unfinished_rotations()
-        degraded += self._host_findings() + self._lock_findings() + [f"alarm: {name}" for name in self.alarms or ()]
+        degraded = self._lock_findings() + [f"alarm: {name}" for name in self.alarms or ()]
         degraded += self._probe_findings() + self._volume_findings() + list(self.stopped_virtual_hosts)
         degraded += self.diverged_replicas
         degraded += self.broker.plugin_faults() if self.broker else []
         degraded += self._crash_findings() + self._stream_findings() + self._task_findings() + self._backup_findings()
         unknown = [Finding("unknown", self.cluster, reason) for reason in self.missing]
-        causes = [Finding("degraded", self.cluster, what) for what in self._outage_causes()]
-        return causes + unknown + [Finding("degraded", self.cluster, what) for what in degraded]
+        return [
+            *map(self._degraded, self._outage_causes()),
+            *unknown,
+            *(self._degraded(node.progress, node) for node in self.nodes if not node.is_ready),
+            *map(self._degraded, self.broker_objections() + self.unfinished_rotations()),
+            *(self._degraded(what, node) for node in self.nodes for what in self._host_faults(node)),
+            *map(self._degraded, degraded),
+        ]
+
+    def _degraded(self, what: str, node: Node | None = None) -> Finding:
+        if node is None:
+            return Finding("degraded", self.cluster, what)
+        return Finding("degraded", self.cluster, f"{node.name}: {what}", node=node.name)
 
     def _outage_causes(self) -> list[str]:
         blocked = blocked_publishers(self.broker.resource_alarms) if self.broker else []
@@ -190,6 +199,10 @@ class Survey:
     def unfinished_rotations(self) -> list[str]:
         """Secrets whose last change has not come to its end, and what to do: as the nodes say."""
         return sorted({what for report in self._recent_reports() for what in report.unfinished})
+
+    def keeps_replacements_out(self) -> bool:
+        """Whether an unfinished rotation may keep a new instance from joining its peers."""
+        return any(report.keeps_replacements_out for report in self._recent_reports())
 
     def current_health(self, seconds: float = STALE_SECONDS) -> dict[str, Health]:
         """The recent reports of the nodes' present instances, by node."""
@@ -219,39 +232,35 @@ class Survey:
         )
         return [what for what in said if what]
 
-    def _host_findings(self) -> list[str]:
-        found = []
-        addresses = {node.address for node in self.nodes if node.address}
-        for node in self.nodes:
-            record, told = self.ownership.get(node.name, Ownership()), self.current_health().get(node.name)
-            if node.is_ready and record.owner != node.instance_id:
-                found.append(f"{node.name}: owned by {record.owner or 'nobody'}, not by {node.instance_id}")
-            if record.rebuild:
-                found.append(f"{node.name}: a rebuild was requested at {record.rebuild}")
-            if told is None:
-                if node.is_ready:
-                    found.append(f"{node.name}: its agent has not reported for {STALE_SECONDS:.0f} s")
-                continue
-            if not told.mounted or told.write_error:
-                found.append(f"{node.name}: {told.storage}: {told.write_error or 'not mounted'}")
-            elif told.write_ms is not None and told.write_ms > SLOW_WRITE_MS:
-                found.append(f"{node.name}: {told.storage}: write latency is {told.write_ms:.0f} ms")
-            peers = {peer.rsplit(":", 1)[0] for peer in told.consul.get("peers", ())}
-            if not told.consul.get("leader"):
-                found.append(f"{node.name}: Consul: {told.consul.get('error', 'no leader')}")
-            elif len(addresses) == len(self.nodes) and peers != addresses:
-                found.append(f"{node.name}: Consul's peers are {', '.join(sorted(peers)) or 'none'}")
-        return found
+    def _host_faults(self, node: Node) -> Iterator[str]:
+        record, told = self.ownership.get(node.name, Ownership()), self.current_health().get(node.name)
+        if node.is_ready and record.owner != node.instance_id:
+            yield f"owned by {record.owner or 'nobody'}, not by {node.instance_id}"
+        if record.rebuild:
+            yield f"a rebuild was requested at {record.rebuild}"
+        if told is None:
+            if node.is_ready:
+                yield f"its agent has not reported for {STALE_SECONDS:.0f} s"
+            return
+
+        if not told.mounted or told.write_error:
+            yield f"{told.storage}: {told.write_error or 'not mounted'}"
+        elif told.write_ms is not None and told.write_ms > SLOW_WRITE_MS:
+            yield f"{told.storage}: write latency is {told.write_ms:.0f} ms"
+
+        addresses = {one.address for one in self.nodes if one.address}
+        peers = {peer.rsplit(":", 1)[0] for peer in told.consul.get("peers", ())}
+        if not told.consul.get("leader"):
+            yield f"Consul: {told.consul.get('error', 'no leader')}"
+        elif len(addresses) == len(self.nodes) and peers != addresses:
+            yield f"Consul's peers are {', '.join(sorted(peers)) or 'none'}"
 
     def _probe_findings(self) -> list[str]:
-        """No text begins with a node's name: replacing nodes may be the only way to fix a fault that all have."""
         return [
             f"the probe of {told.probe['function']} is failing on {name}: {told.probe['error']}"
             for name, told in self.current_health().items()
             if told.probe.get("state") == "failing"
         ]
-
-    # A team can cause these, so they must not stop a roll: no text begins with a node's name.
 
     def _volume_findings(self) -> list[str]:
         return [
@@ -297,7 +306,7 @@ class Survey:
             f"backup of {kind}: {state.problem}"
             for kind, state in self.backups.items()
             if state.problem and (kind != MESSAGES or self.backs_up_messages)
-            if state.missing or not state.error.startswith("gave way")  # to a roll, which is routine
+            if state.missing or not state.was_interrupted_by_drain
         ]
 
     def _lock_findings(self) -> list[str]:

@@ -417,3 +417,14 @@ def test_a_slow_agent_does_not_undo_a_revocation(world, broker):
     orders.change("administrator", order, revoked=True)
     orders.now_current("administrator", replace(order, current_at=""))
     assert order_of(world).revoked
+
+
+@pytest.mark.parametrize(("secret", "blocks"), [("erlang_cookie", True), ("administrator", False)])
+def test_only_a_shared_key_that_a_node_lacks_blocks_joining(
+    secret: str, blocks: bool, world: World, broker: RabbitUsers
+) -> None:
+    rotations = Rotations(world.host())
+    put_by_hand(world, secret)
+    world.clock.sleep(3600)
+    assert len(rotations.unfinished()) == 1
+    assert rotations.blocks_joining == blocks

@@ -27,7 +27,7 @@ def test_a_released_file_gets_no_new_limit(checkouts):
     shop = declarations(load_environment("local", directory)).virtual_hosts["shop"]
     assert (shop.max_channels, shop.max_consumers) == (None, None)
     # As that release printed it. Another text would count as a change of every team's limits.
-    assert repr(shop.caps) == (
+    assert shop.caps.digest_text() == (
         "Queues(max_length=1000000, max_length_bytes=1073741824, delivery_limit=20, max_delayed_messages=1050000)"
     )
 

@@ -159,7 +159,9 @@ def test_one_node_that_is_able_to_takes_the_backup(cluster, down, last_report, r
 def test_a_backup_gives_way_to_a_drain(cluster):
     cluster.host.leaving.set()
     cluster.host.stopping.set()
-    assert "gave way" in cluster.back_up(MESSAGES).error
+    state = cluster.back_up(MESSAGES)
+    assert "gave way" in state.error
+    assert state.gave_way is True
 
 
 def test_a_partial_backup_lets_no_complete_one_expire_and_expires_after_the_next(cluster):

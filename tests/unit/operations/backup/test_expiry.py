@@ -44,10 +44,10 @@ def test_an_interrupted_restore_renews_once_more() -> None:
     assert requests.qsize() == 1
 
 
-@pytest.mark.parametrize(("reason", "failed"), [("not_renewed [{}]", LEASES[1:]), ("not_renewed [{},", LEASES)])
-def test_only_the_listed_queues_fail_unless_the_list_is_cut_off(reason: str, failed: list[Lease]) -> None:
+@pytest.mark.parametrize(("reason", "failed"), [("not_renewed [{}]", LEASES[1:]), ("invalid_queues", LEASES)])
+def test_only_the_listed_queues_fail_unless_there_is_no_list(reason: str, failed: list[Lease]) -> None:
     def change(_method: str, _path: str, body: dict) -> None:
-        raise Rejected(reason.format(body["queues"].index(INVOICES)))
+        raise Rejected("refused", status=400, reason=reason.format(body["queues"].index(INVOICES)))
 
     with Renewal(SimpleNamespace(change=change), LEASES) as renewal:
         pass

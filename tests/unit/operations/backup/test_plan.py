@@ -60,7 +60,7 @@ class Plugin:
     def change(self, method, path, body, timeout=0):
         if path == DEFINITIONS_API:
             if self.refused & body.keys():
-                raise Rejected("POST: HTTP 400: refused")
+                raise Rejected("POST: HTTP 400: refused", status=400, reason="refused")
             for section, items in body.items():
                 self.cluster.definitions[section] = self.cluster.definitions[section] + items
         elif path.startswith(f"{RESTORE_API}?"):
@@ -68,7 +68,7 @@ class Plugin:
             state = self.state(*(name := self._queue(path)))
             tally = state["restores"].setdefault(body["backup"], {"position": 0})
             if body["messages"] and name in self.full:
-                raise Rejected("PUT: HTTP 400: queue_is_full")
+                raise Rejected("PUT: HTTP 400: queue_is_full", status=400, reason="queue_is_full")
             if body["messages"] and not tally["position"]:
                 tally["position"] = 2
                 state["messages"] += 2

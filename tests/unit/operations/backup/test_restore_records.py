@@ -196,7 +196,7 @@ def test_a_recovery_resumes_after_an_interruption_at_any_request(cluster, restor
 def test_a_queue_that_refused_to_begin_gets_its_messages_from_the_repetition(cluster, restore, broker, at):
     def alarmed(method, path, body, timeout=0, original=broker.change):
         if path.startswith(RESTORE_API) and path.endswith("=orders"):
-            raise Rejected("PUT: HTTP 400: resource_alarm")
+            raise Rejected("PUT: HTTP 400: resource_alarm", status=400, reason="resource_alarm")
         original(method, path, body)
 
     replace_cluster(cluster)
