@@ -74,13 +74,15 @@ last_resort(QName) ->
         false -> QName#resource{name = ?DEAD_LETTER}
     end.
 
-%% `dead_lettering: false` is a default, which a queue's own exchange and strategy override.
+%% `dead_lettering: false` is a default, which a queue's own exchange and strategy override. A queue of an earlier release
+%% may hold letters under the cluster's strategy, and its upgrade must not delete them.
 asks_to_keep(QName) ->
     maybe
         {ok, Q} ?= rabbit_amqqueue:lookup(QName),
         true ?= queue_settings:has_own_exchange(Q),
+        IsNew = quorum_compat_marks:origin(Q) =:= declared,
         Own = case queue_settings:of_policy(<<"dead-letter-exchange">>, Q) of
-                  ?DISCARD -> amqqueue:set_policy(Q, undefined); % the cluster's, or a copy of it
+                  ?DISCARD when IsNew -> amqqueue:set_policy(Q, undefined); % the cluster's, or a copy of it
                   _ -> Q
               end,
         queue_settings:own(<<"dead-letter-strategy">>, Own) =:= <<"at-least-once">>

@@ -171,6 +171,20 @@ def test_a_queue_that_asks_for_at_least_once_loses_none_where_dead_lettering_is_
     eventually(lambda: depth(channel, DEAD_LETTER) == 20, 2 * GRACE)
 
 
+def test_a_queue_of_an_earlier_release_loses_no_stuck_letters_where_dead_lettering_is_off(broker, vhost, channel):
+    deploy(broker, vhost, dead_lettering=False)
+    queue(channel, "work", dead_letter_exchange="amq.direct")
+    broker.evaluate(
+        f'rabbit_amqqueue:update(rabbit_misc:r(<<"{vhost}">>, queue, <<"work">>),'
+        " fun(Q) -> quorum_compat_marks:restored(true, Q) end)."
+    )
+    send(channel, "work", 20)
+
+    reject(channel, "work", 20)
+
+    eventually(lambda: depth(channel, DEAD_LETTER) == 20, 2 * GRACE)
+
+
 def test_restarts_of_a_consumer_lose_nothing_under_a_policys_own_exchange(broker, vhost, channel):
     set_policy(broker, vhost, {"dead-letter-exchange": "amq.direct", "delivery-limit": 2})
     queue(channel, "work")
