@@ -61,7 +61,7 @@ class Flooder(Connection):
                     rest = rest[self._socket.send(rest) :] or memoryview(message)
 
 
-def _frames(size: int) -> bytes:
+def frames(size: int) -> bytes:
     """As many messages as fill about one frame, and at least one."""
     method = frame.Method(CHANNEL, spec.Basic.Publish(exchange="", routing_key=QUEUE)).marshal()
     header = frame.Header(CHANNEL, size, spec.BasicProperties(delivery_mode=2)).marshal()
@@ -164,7 +164,7 @@ def measure(deployment: Deployment, flood: Flood) -> dict[str, float | None]:
     """The quiet team's last confirm can come long after the flood has ended, and is waited for."""
     flooding, quiet = amqp_parameters(deployment, VHOST, "flood"), amqp_parameters(deployment, "/", "quiet")
     quiet.blocked_connection_timeout, quiet.heartbeat = QUIET_LIMIT_SECONDS, 0
-    user, message, stop = deployment.credentials("administrator"), _frames(flood.size), Event()
+    user, message, stop = deployment.credentials("administrator"), frames(flood.size), Event()
     address = Address(flooding.host, flooding.port, user.username, user.password, VHOST, timeout=30)
     watch = LabWatch(deployment)
 

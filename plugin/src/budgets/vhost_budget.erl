@@ -4,12 +4,14 @@
 %% and dead letters and due delayed messages keep moving. Streams are left out: consuming frees nothing in them.
 %%
 %% Each node reads the statistics of the queues that it leads and sends them to its peers, so none waits for another.
+%% The sizes that vhost_growth has just measured replace those statistics.
 -module(vhost_budget).
 -behaviour(gen_server).
 -behaviour(rabbit_msg_interceptor).
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("amqp10_common/include/amqp10_framing.hrl").
 -export([register/0, unregister/0, intercept/4, is_over/1, verdict/2, limits/1, tags/2, is_will/0, short_name/1]).
+-export([measured/1, entry/3]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 -rabbit_boot_step({?MODULE, [{description, "byte budgets of virtual hosts"},
@@ -21,6 +23,8 @@
 %% Milliseconds between two sums, and for which a peer's report counts. By then a lost peer's queues have new leaders.
 -define(EVERY, 2000).
 -define(RECENT, 20000).
+%% Milliseconds for which a measurement counts. The next one normally comes within 2 s.
+-define(FRESH, 7000).
 %% Queues with consumers stay open while together they hold at most this share of the budget, and all queues at most this
 %% multiple of it. Without the ceiling, a consumer could move any amount from an open queue into one that nobody drains.
 -define(RESERVE, 0.1).
@@ -100,6 +104,12 @@ is_will() ->
 
 start_link() -> gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
+%% Replaces this node's last measurements on all nodes. One of release 0.13 ignores them.
+-spec measured(#{rabbit_amqqueue:name() => {non_neg_integer(), boolean()}}) -> ok.
+measured(Queues) -> tell([node() | nodes()], {measured, node(), Queues}).
+
+tell(Nodes, Report) -> lists:foreach(fun(Node) -> erlang:send({?MODULE, Node}, Report, [noconnect, nosuspend]) end, Nodes).
+
 init([]) ->
     _ = ets:new(?MODULE, [named_table, {read_concurrency, true}]),
     vhost_client_limits:create_table(),
@@ -110,18 +120,39 @@ handle_call(_, _, Reports) -> {reply, ok, Reports}.
 handle_cast(_, Reports) -> {noreply, Reports}.
 
 handle_info({led, Node, Queues}, Reports) ->
-    {noreply, Reports#{Node => {erlang:monotonic_time(millisecond), Queues}}};
-handle_info(sum, Reports0) ->
-    Since = erlang:monotonic_time(millisecond) - ?RECENT,
-    Reports = maps:filter(fun(_, {At, _}) -> At > Since end, Reports0),
-    %% It is normal for this to fail while the metadata store has no leader. The last verdicts then stay.
-    try sum(limits(<<"max-bytes">>), Reports)
-    catch Class:Reason -> logger:warning("Could not check the budgets: ~0p", [{Class, Reason}])
-    end,
+    {noreply, with_report({led, Node}, Queues, Reports)};
+handle_info({measured, Node, Queues}, Reports) ->
+    {noreply, check(fun(_, Known) -> Known end, with_report({measured, Node}, Queues, Reports))};
+handle_info(sum, Earlier) ->
+    Reports = check(fun report_led/2, Earlier),
     vhost_client_limits:start(),
     erlang:send_after(?EVERY, self(), sum),
     {noreply, Reports};
 handle_info(_, Reports) -> {noreply, Reports}.
+
+with_report(Source, Queues, Reports) -> Reports#{Source => {erlang:monotonic_time(millisecond), Queues}}.
+
+%% It is normal for this to fail while the metadata store has no leader. The last verdicts then stay.
+check(Update, Earlier) ->
+    Now = erlang:monotonic_time(millisecond),
+    Current = maps:filter(fun({led, _}, {At, _}) -> Now - At < ?RECENT; ({measured, _}, {At, _}) -> Now - At < ?FRESH end, Earlier),
+
+    try
+        Budgets = limits(<<"max-bytes">>),
+        Reports = Update(Budgets, Current),
+        sum(Budgets, Reports),
+        Reports
+    catch Class:Reason ->
+        logger:warning("Could not check the budgets: ~0p", [{Class, Reason}]),
+        Current
+    end.
+
+report_led(Budgets, Reports) when map_size(Budgets) =:= 0 ->
+    Reports;
+report_led(Budgets, Reports) ->
+    Led = led_queues(Budgets),
+    tell(nodes(), {led, node(), Led}),
+    with_report({led, node()}, Led, Reports).
 
 %% By virtual host, the number in its tag `Name=N`, which rabbitmq_ec2/node/reconcile/limits.py sets.
 limits(Name) ->
@@ -136,20 +167,21 @@ as_list(Tags) when is_list(Tags) -> Tags;
 as_list(<<Tags/binary>>) -> [string:trim(Tag) || Tag <- binary:split(Tags, <<",">>, [global])];
 as_list(_) -> [].
 
-sum(Budgets, _) when map_size(Budgets) =:= 0 -> store([]);
 sum(Budgets, Reports) ->
-    Led = led_queues(Budgets),
-    [erlang:send({?MODULE, Node}, {led, node(), Led}, [noconnect, nosuspend]) || Node <- nodes()],
-    %% After a leader change two nodes may report one queue. The later report counts.
-    All = lists:foldl(fun({_, Queues}, Found) -> maps:merge(Found, Queues) end, #{}, lists:sort(maps:values(Reports))),
-    ByVHost = maps:groups_from_list(fun({QName, _}) -> QName#resource.virtual_host end, maps:to_list(maps:merge(All, Led))),
+    %% After a leader change two nodes may report one queue. The later report counts, and a measurement before either.
+    InOrder = lists:sort([{Kind =:= measured, At, Queues} || {Kind, _} := {At, Queues} <- Reports]),
+    All = lists:foldl(fun({_, _, Queues}, Found) -> maps:merge(Found, Queues) end, #{}, InOrder),
+    ByVHost = maps:groups_from_list(fun({QName, _}) -> QName#resource.virtual_host end, maps:to_list(All)),
     store([Row || VHost := Budget <- Budgets, {over, Open} <- [verdict(Budget, maps:get(VHost, ByVHost, []))],
                   Row <- [{VHost, Budget} | [{QName, open} || QName <- Open]]]).
 
-%% {Bytes, IsConsumed} by name. A delayed exchange's queue always has a consumer, which says nothing about its draining.
+%% {Bytes, IsConsumed}. A delayed exchange's queue always has a consumer, which says nothing about its draining.
+-spec entry(rabbit_amqqueue:name(), non_neg_integer(), non_neg_integer()) -> {non_neg_integer(), boolean()}.
+entry(QName, Bytes, Consumers) -> {Bytes, Consumers > 0 andalso not delayed_exchange_broker:is_delay_queue(QName)}.
+
 led_queues(Budgets) ->
     Match = [{{rabbit_misc:r('$1', queue, '_'), '_', 0}, [{is_map_key, '$1', {const, Budgets}}], ['$_']}],
-    #{QName => {Bytes, proplists:get_value(consumers, Infos, 0) > 0 andalso not delayed_exchange_broker:is_delay_queue(QName)}
+    #{QName => entry(QName, Bytes, proplists:get_value(consumers, Infos, 0))
       || {QName, Infos, _} <- ets:select(queue_metrics, Match),
          {message_bytes, Bytes} <- Infos, is_integer(Bytes),
          {ok, Q} <- [rabbit_amqqueue:lookup(QName)], is_counted(Q), amqqueue:qnode(Q) =:= node()}.

@@ -19,6 +19,9 @@ features() ->
      {[quorum_repair], "An incomplete queue or a replica that kept crashing waits until its broker restarts."},
      {[safeguard_dead_letters, safeguard_workers], "Crashing dead-letter workers can stop dead-lettering for all teams."},
      {[safeguard_fields], "A message that another protocol cannot express closes that protocol's consumers."},
+     {[safeguard_flow, safeguard_flow_amqp091, safeguard_flow_amqp10, safeguard_flow_direct, safeguard_flow_queues,
+       safeguard_flow_turns, safeguard_flow_window],
+      "Publishers of large messages can cause a memory alarm, and one busy quorum queue is slower."},
      {[safeguard_inheritance], "A policy without a dead-letter exchange makes its queues drop dead letters."},
      {[safeguard_leftovers], "After a partition, a deleted queue's clients on the returned node wait until they reconnect."},
      {[safeguard_reconnects], "A worker that ignores basic.cancel gets no more messages after a consumer timeout."},
@@ -28,7 +31,7 @@ features() ->
      {[temporary_queues_absent, temporary_queues_exchanges, temporary_queues_guard, temporary_queues_names,
        temporary_queues_returned, temporary_queues_stalled, temporary_queues_store],
       "An absent node's temporary queues nack publishes and keep their names until it is back."},
-     {[vhost_budget, vhost_client_limits, vhost_retained_limit],
+     {[vhost_budget, vhost_client_limits, vhost_growth, vhost_retained_limit],
       "The teams' max_bytes, max_channels, max_consumers and limits on retained messages are not enforced."}].
 
 %% Modules must not run. Items are {Name, Unprotected}, for the status.

@@ -31,10 +31,10 @@ processes(delayed_exchange) ->
     [{delayed_exchange_manager, []}, {plugin_sweeper, [bindings]}, {migration_shovels, []}, {migration_renewal, []}];
 processes(compatibility) -> [{plugin_sweeper, [policies]}];
 processes(backup) -> []; % Each request runs in processes of its own, which are linked to no other part.
-processes(budgets) -> [{vhost_budget, []}];
+processes(budgets) -> [{vhost_budget, []}, {vhost_growth, []}];
 processes(safeguards) ->
     [{safeguard_dead_letters, []}, {safeguard_watchdog, []}, {safeguard_reconnects, []}, {safeguard_inheritance, []},
-     {safeguard_leftovers, []}];
+     {safeguard_leftovers, []}, {safeguard_flow_turns, []}];
 processes(temporary_queues) -> [{temporary_queues_returned, []}, {temporary_queues_absent, []}];
 processes(failover) -> [{quorum_failover, []}, {quorum_repair, []}].
 

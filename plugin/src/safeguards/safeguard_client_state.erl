@@ -1,8 +1,9 @@
 %% Ties a channel's or session's state for a quorum queue to that queue's internal name. RabbitMQ files it by queue name.
 -module(safeguard_client_state).
 -export([handle_ra_event/5, tell_deleted/3, name/1, is_idle/1]).
+-export([sent_between/2, is_pending/2, limit/1, set_limit/2]).
 
--internals([{state, cfg}, {state, pending}, {state, consumers}, {cfg, servers}]).
+-internals([{state, cfg}, {state, pending}, {state, consumers}, {state, next_seq}, {state, slow}, {cfg, servers}, {cfg, soft_limit}]).
 
 %% RabbitMQ confirms what was on its way to a deleted queue. These messages are refused instead, because they may have been
 %% published after a new queue took the name.
@@ -43,4 +44,38 @@ name(State) ->
 -spec is_idle(tuple()) -> boolean().
 is_idle(State) -> field(state, pending, State) =:= #{} andalso field(state, consumers, State) =:= #{}.
 
-field(Record, Field, Value) -> element(safeguard_code:internal(rabbit_fifo_client, {Record, Field}), Value).
+%% The sequence number of the command that a client has sent between two states. It is `none` if the guard is left out.
+-spec sent_between(tuple(), tuple()) -> {ok, non_neg_integer()} | none.
+sent_between(Before, After) ->
+    try {field(state, next_seq, Before), field(state, next_seq, After)} of
+        {Seq, Next} when Next > Seq -> {ok, Seq};
+        _ -> none
+    catch error:_ -> none
+    end.
+
+%% Only for a number from sent_between/2.
+-spec is_pending(non_neg_integer(), tuple()) -> boolean().
+is_pending(Seq, State) -> is_map_key(Seq, field(state, pending, State)).
+
+%% Whether the client's next message would block its channel. It is `other` if the guard is left out.
+-spec limit(tuple()) -> {reached, non_neg_integer()} | other.
+limit(State) ->
+    try not field(state, slow, State) andalso field(cfg, soft_limit, field(state, cfg, State)) of
+        false -> other;
+        Limit -> case rabbit_fifo_client:pending_size(State) >= Limit of true -> {reached, Limit}; false -> other end
+    catch error:_ -> other
+    end.
+
+%% Only after limit/1 has given one. That of a blocked client stays: with a higher one, its next command would clear the
+%% flag without unblocking the channel.
+-spec set_limit(non_neg_integer(), tuple()) -> tuple().
+set_limit(Limit, State) ->
+    Settings = field(state, cfg, State),
+    case field(cfg, soft_limit, Settings) =:= Limit orelse field(state, slow, State) of
+        true -> State;
+        false -> setelement(position(state, cfg), State, setelement(position(cfg, soft_limit), Settings, Limit))
+    end.
+
+field(Record, Field, Value) -> element(position(Record, Field), Value).
+
+position(Record, Field) -> safeguard_code:internal(rabbit_fifo_client, {Record, Field}).

@@ -159,17 +159,13 @@ bounded(Open) ->
         false -> Open
     end.
 
-%% MQTT has no channel, nor has STOMP from RabbitMQ 4.4 on. Over WebSocket, both run in Cowboy's process.
 close(_, false) ->
     ok;
 close(Way, {value, #refusal{queue = #resource{name = Name}}}) ->
     Text = <<"a full queue refused a message; consume or purge queue '", (vhost_budget:short_name(Name))/binary, "'">>,
-    case get('$initial_call') of
-        {Reader, _, _} when Reader =:= rabbit_mqtt_reader; Reader =:= rabbit_stomp_reader;
-                            Reader =:= cowboy_clear; Reader =:= cowboy_tls ->
-            self() ! {shutdown, Text};
-        _ ->
-            put(?VERDICT, {Way, Text})
+    case safeguard_flow:is_feeder_and_publisher() of
+        true -> self() ! {shutdown, Text};
+        false -> put(?VERDICT, {Way, Text})
     end.
 
 %% ---- Which limit a queue has reached ----

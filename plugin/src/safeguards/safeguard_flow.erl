@@ -1,0 +1,53 @@
+%% Makes a publisher of large messages wait for its turn (safeguard_flow_turns). RabbitMQ's own flow control counts messages,
+%% so each publisher can have about 430 in transit, whatever their size.
+%%
+%% A publisher is the process that has the queues' clients: a channel, an AMQP 1.0 session, or an MQTT or STOMP connection.
+%% Its feeder is the process that reads its messages, which calls these functions. Only the feeder ever waits, so that the
+%% publisher goes on to take the answers that make room.
+-module(safeguard_flow).
+-export([portion/2, take_turn/3, await_turn/2, is_feeder_and_publisher/0]).
+
+%% Bytes below which a message does not count. RabbitMQ's own limit on those comes to less than 2 MiB.
+-define(SMALL, 4096).
+%% Bytes that are collected before they count, so that the cost of a turn is small beside that of its messages.
+-define(PORTION, 131072).
+%% Milliseconds for which await_turn/2 waits, well below the timeout of the AMQP client's calls.
+-define(LONGEST_WAIT, 10000).
+
+%% Returns the bytes that count with this message, or 0. A process has one sum for each key of its dictionary.
+-spec portion(atom(), non_neg_integer()) -> non_neg_integer().
+portion(_, Size) when Size < ?SMALL ->
+    0;
+portion(Key, Size) ->
+    case Size + case erase(Key) of undefined -> 0; Earlier -> Earlier end of
+        Sum when Sum < ?PORTION -> put(Key, Sum), 0;
+        Sum -> Sum
+    end.
+
+%% After `wait`, credit_flow:blocked/0 is true until the caller has handled a `bump_credit`, which always arrives.
+-spec take_turn(safeguard_flow_turns:team(), pid(), pos_integer()) -> go | wait.
+take_turn(Team, Publisher, Bytes) ->
+    case safeguard_flow_turns:try_take(Team, Publisher, Bytes) of
+        go ->
+            go;
+        full ->
+            Feeder = self(),
+            credit_flow:send(?MODULE, {1, 1}),
+            spawn(fun() ->
+                          safeguard_flow_turns:take(Team, Publisher, Bytes, infinity),
+                          Feeder ! {bump_credit, {?MODULE, 1}}
+                  end),
+            wait
+    end.
+
+%% For a feeder that cannot pause its input.
+-spec await_turn(pid(), pos_integer()) -> go.
+await_turn(Publisher, Bytes) -> safeguard_flow_turns:take(unknown, Publisher, Bytes, ?LONGEST_WAIT).
+
+%% MQTT has no channel, nor has STOMP from RabbitMQ 4.4 on. Over WebSocket, both run in Cowboy's process.
+-spec is_feeder_and_publisher() -> boolean().
+is_feeder_and_publisher() ->
+    case get('$initial_call') of
+        {Module, _, _} -> lists:member(Module, [rabbit_mqtt_reader, rabbit_stomp_reader, cowboy_clear, cowboy_tls]);
+        _ -> false
+    end.

@@ -1,0 +1,342 @@
+"""Publishers of large messages take turns and never stall, and a few of small ones get a wider window."""
+
+import random
+import socket
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+
+import pytest
+from pika.exceptions import NackError
+
+from rabbitmq_ec2.loadtest.fast_amqp import Address, Publisher
+from tests.lab.migration.test_own_shovels import ENABLE
+from tests.lab.plugin.values.amqp import Amqp091
+from tests.lab.plugin.values.team import Team, broker_with_all_protocols
+from tests.lab.queues.test_queue_semantics import declare, depth, eventually
+from tests.lab.support.brokers import AMQP, broker_image, plain_brokers
+from tests.lab.support.bulk_publishers import sender
+from tests.lab.teams.test_team_limits import MIB, deploy
+
+pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("flow")]
+
+BODY = b"x" * MIB
+OF_PUBLISHER, OF_TEAM = 4, 8
+"""MiB in transit."""
+SLACK = 8
+"""The messages that a connection has read by the time it stops."""
+USUAL, WIDE, PLACES = 33, 513, 8
+
+COUNTED = "lists:sum([map_size(element(3, P)) || P <- maps:values(element(2, sys:get_state(safeguard_flow_turns)))])."
+WAITING = "length(lists:append(maps:values(element(4, sys:get_state(safeguard_flow_turns)))))."
+TAKEN_PLACES = """length([Pid || [Pid] <- ets:match(plugin_parts, {{safeguard_flow_window, '_'}, '$1'}),
+                                 is_process_alive(Pid)])."""
+BLOCKED_CHANNELS = """length([Pid || Pid <- rabbit_channel:list_local(),
+    {_, [_ | _]} <- [process_info(Pid, {dictionary, credit_blocked})]])."""
+
+
+@pytest.fixture(scope="module")
+def team(tmp_path_factory):
+    with broker_with_all_protocols(tmp_path_factory.mktemp("broker"), cluster=28) as broker:
+        yield Team(broker, "shop")
+
+
+@pytest.fixture
+def channel(team):
+    """After each test, nothing may count any longer. The broker would forget a count by itself after 30 s."""
+    with team.broker.channel(vhost=team.name) as channel:
+        yield channel
+        eventually(lambda: number(team.broker, COUNTED) == 0, 20)
+
+
+@pytest.fixture
+def queue(team, channel):
+    name = team.new_name()
+    declare(channel, name)
+    channel.queue_bind(name, "amq.topic", name)
+    yield name
+    channel.queue_delete(name)
+
+
+def number(brokers, erlang, node=1):
+    return int(brokers.evaluate(erlang, node))
+
+
+@contextmanager
+def silent(brokers, vhost, queue):
+    """Suspends the queue's replica on the first broker. Yields a function for the number of messages sent to it."""
+    replica = f"whereis('{vhost}_{queue}')"
+    sent = f"length([M || {{'$gen_cast', {{command, low, _}}}} = M <- element(2, process_info({replica}, messages))])."
+
+    brokers.evaluate(f"sys:suspend({replica}).")
+    try:
+        yield lambda: number(brokers, sent)
+    finally:
+        brokers.evaluate(f"catch sys:resume({replica}).")
+
+
+def settled(count):
+    """The count, once it is above 0 and has stopped rising."""
+    counts = [0]
+
+    def has_stopped():
+        time.sleep(0.2)
+        counts.append(count())
+        return counts[-1] == counts[-2] > 0
+
+    eventually(has_stopped)
+    return counts[-1]
+
+
+@contextmanager
+def in_background(clients):
+    """Yields a function that has a sender send a body so many times. The end of the context stops them all."""
+    with ThreadPoolExecutor(len(clients)) as threads:
+        try:
+            yield lambda send, count, body=BODY: threads.submit(lambda: [send(body) for _ in range(count)])
+        finally:
+            for client in clients:
+                with suppress(OSError):
+                    client.socket.shutdown(socket.SHUT_RDWR)
+
+
+@contextmanager
+def publishers(team, channel, queue, protocol="amqp091", count=1):
+    """Yields a function that starts them all. Each has sent one message, which registers it with the queue."""
+    with ExitStack() as stack:
+        clients = [stack.enter_context(team.client(protocol)) for _ in range(count)]
+        for client in clients:
+            client.close = lambda: None  # in_background ends the connection
+
+        senders = [sender(protocol, client, queue) for client in clients]
+        for send in senders:
+            send(b"first")
+        eventually(lambda: depth(channel, queue) == count)
+        channel.queue_purge(queue)
+
+        start = stack.enter_context(in_background(clients))
+        yield lambda each, body=BODY: [start(send, each, body) for send in senders]
+
+
+@pytest.mark.parametrize("protocol", ["amqp091", "amqp10", "mqtt", "stomp"])
+def test_a_publisher_waits_for_a_queue_that_does_not_answer_and_loses_nothing(team, channel, queue, protocol):
+    with publishers(team, channel, queue, protocol) as start:
+        with silent(team.broker, team.name, queue) as sent:
+            start(40)
+            assert settled(sent) <= OF_PUBLISHER + SLACK
+
+        eventually(lambda: depth(channel, queue) == 40)
+
+
+def test_messages_below_a_turns_size_count_together(team, channel, queue):
+    with publishers(team, channel, queue) as start:
+        with silent(team.broker, team.name, queue) as sent:
+            start(400, bytes(MIB // 16))
+            assert settled(sent) <= 16 * (OF_PUBLISHER + 2)
+
+        eventually(lambda: depth(channel, queue) == 400)
+
+
+@pytest.mark.parametrize("mode", ["on-confirm", "on-publish"])
+def test_a_shovel_waits_for_its_destination(team, channel, queue, mode):
+    source, uri = team.new_name(), f"amqp:///{team.name}"
+    shovel = {"src-uri": uri, "src-queue": source, "dest-uri": uri, "dest-queue": queue, "ack-mode": mode}
+    declare(channel, source)
+    team.broker.evaluate(ENABLE)
+    team.broker.api("PUT", f"parameters/shovel/{team.name}/{source}", {"value": shovel})
+    channel.basic_publish("", source, b"first")
+    eventually(lambda: depth(channel, queue) == 1)
+
+    with silent(team.broker, team.name, queue) as sent:
+        for _ in range(30):
+            channel.basic_publish("", source, BODY)
+        assert settled(sent) <= OF_PUBLISHER + SLACK
+
+    eventually(lambda: depth(channel, queue) == 31)
+    team.broker.api("DELETE", f"parameters/shovel/{team.name}/{source}")
+
+
+def test_a_teams_publishers_share_its_room_and_stop_none_of_its_other_queues(team, channel, queue):
+    other = team.new_name()
+    declare(channel, other)
+
+    with publishers(team, channel, queue, count=8) as start:
+        with silent(team.broker, team.name, queue) as sent:
+            start(6)
+            assert settled(sent) <= 2 * OF_TEAM  # of 48. Overdue messages make room for a few more.
+
+            for _ in range(20):
+                channel.basic_publish("", other, BODY)
+            assert sent() < 48
+
+        eventually(lambda: depth(channel, queue) == 48)
+    assert depth(channel, other) == 20
+
+
+def test_mixed_sizes_up_to_the_largest_reach_queues_of_all_types(team, channel):
+    queues = {team.new_name(): kind for kind in ("quorum", "quorum", "classic", "stream")}
+    for name, kind in queues.items():
+        declare(channel, name, {"x-queue-type": kind})
+    sizes = [16 * MIB] * 5 + random.Random(1).choices([0, 10, 20_000, 300_000, 3 * MIB], [5, 75, 14, 5, 1], k=795)
+
+    with team.client("amqp091") as client:
+        senders = [sender("amqp091", client, name) for name in queues]
+        client.socket.settimeout(25)
+        for index, size in enumerate(sizes):
+            senders[index % len(senders)](bytes(size))
+
+        eventually(lambda: [depth(channel, name) for name in queues] == [200] * 4)
+
+
+def test_a_transaction_may_be_larger_than_a_teams_room(channel, queue):
+    transacted = channel.connection.channel()
+    transacted.tx_select()
+    for end in (transacted.tx_rollback, transacted.tx_commit):
+        for _ in range(3 * OF_TEAM):
+            transacted.basic_publish("", queue, BODY)
+        end()
+
+    assert depth(channel, queue) == 3 * OF_TEAM
+
+
+def test_a_consumer_publishes_on_its_channel_and_acknowledges_in_batches(team, channel, queue):
+    source = team.new_name()
+    declare(channel, source)
+    for _ in range(40):
+        channel.basic_publish("", source, BODY)
+
+    worker = channel.connection.channel()
+    worker.basic_qos(prefetch_count=20)
+    for method, _, body in worker.consume(source, inactivity_timeout=25):
+        worker.basic_publish("", queue, body)
+        if method.delivery_tag % 20 == 0:
+            worker.basic_ack(method.delivery_tag, multiple=True)
+        if method.delivery_tag == 40:
+            break
+    worker.close()
+
+    eventually(lambda: (depth(channel, source), depth(channel, queue)) == (0, 40))
+
+
+def test_refused_and_unroutable_messages_take_no_room(team, channel):
+    full, refused = team.new_name(), 0
+    declare(channel, full, {"x-max-length": 1, "x-overflow": "reject-publish"})
+
+    for _ in range(20):
+        channel.basic_publish("amq.direct", "nowhere", BODY)
+        try:
+            channel.basic_publish("", full, BODY)
+        except NackError:
+            refused += 1
+
+    assert (refused, depth(channel, full)) == (18, 2)
+
+
+@pytest.mark.expects_crash(process="safeguard_flow_turns", reason="killed")
+def test_nobody_waits_for_a_crashed_process(team, channel, queue):
+    with publishers(team, channel, queue) as start:
+        with silent(team.broker, team.name, queue) as sent:
+            start(30)
+            eventually(lambda: number(team.broker, WAITING) == 1)
+            before = sent()
+
+            team.broker.evaluate("exit(whereis(safeguard_flow_turns), kill).")
+            eventually(lambda: sent() > before, 20)
+
+        eventually(lambda: depth(channel, queue) == 30)
+
+
+def test_publishers_of_large_messages_store_at_most_twice_the_budget(team):
+    budgeted = Team(team.broker, "budgeted")
+    deploy(team.broker, budgeted.name, max_bytes=256 * MIB)
+
+    with team.broker.channel(vhost=budgeted.name) as channel:
+        declare(channel, "flooded")
+        with publishers(budgeted, channel, "flooded", count=5) as start:
+            for one in start(150):
+                one.result()
+
+        assert 256 <= settled(lambda: depth(channel, "flooded")) <= 512
+        channel.queue_delete("flooded")
+
+    eventually(lambda: team.broker.evaluate('vhost_budget:is_over(<<"budgeted">>).') == "false")
+
+
+def confirming(brokers, vhost, queue):
+    """A publisher of 100 bytes, which has had its first confirm."""
+    publisher = Publisher(Address("127.0.0.1", brokers.port(AMQP), "guest", "guest", vhost), "", [queue], 100)
+    publish(publisher, 1)
+    await_confirms(publisher)
+    return publisher
+
+
+def publish(publisher, count):
+    publisher.publish((index, None, b"") for index in range(count))
+
+
+def await_confirms(publisher):
+    while publisher.open:
+        assert publisher.answers()[1] == []
+
+
+def test_only_a_few_channels_with_confirms_get_the_wide_window(team, channel, queue):
+    many = [confirming(team.broker, team.name, queue) for _ in range(PLACES + 4)]
+
+    with silent(team.broker, team.name, queue) as sent:
+        for publisher in many:
+            publish(publisher, 100)
+        eventually(lambda: sent() == 100 * len(many))
+        assert number(team.broker, BLOCKED_CHANNELS) == 4
+
+        for publisher in many:
+            publish(publisher, WIDE - 100)
+        eventually(lambda: number(team.broker, BLOCKED_CHANNELS) == len(many))
+
+    for publisher in many:
+        await_confirms(publisher)
+    assert depth(channel, queue) == len(many) * (WIDE + 1)
+    assert number(team.broker, TAKEN_PLACES) == 0
+
+    for publisher in many:
+        publisher.close()
+
+
+@pytest.mark.parametrize(("arguments", "confirms"), [({"x-max-length": 1000}, True), ({}, False)])
+def test_the_usual_window_stays_without_confirms_or_with_a_limit(team, channel, arguments, confirms):
+    name, publisher = team.new_name(), channel.connection.channel()
+    declare(channel, name, arguments)
+    if confirms:
+        publisher._impl.confirm_delivery(lambda _: None)
+    publisher.basic_publish("", name, b"first")
+    eventually(lambda: depth(channel, name) == 1)
+
+    with silent(team.broker, team.name, name) as sent:
+        for _ in range(USUAL):
+            publisher.basic_publish("", name, b"x")
+        eventually(lambda: sent() == USUAL)
+        assert number(team.broker, BLOCKED_CHANNELS) == 1
+
+
+@pytest.mark.drill
+def test_waiting_publishers_go_on_with_a_new_leader_and_store_each_message_once(tmp_path):
+    with plain_brokers(broker_image(), tmp_path, 3, cluster=93) as brokers:
+        Team(brokers, "shop")
+        with brokers.channel(1, vhost="shop") as channel:
+            declare(channel, "moved", {"x-queue-leader-locator": "client-local"})
+
+        clients = [Amqp091(brokers.port(AMQP, node), "shop") for node in (2, 2, 3, 3)]
+        for client in clients:
+            client.produce("", "moved", b"first", {})
+
+        with in_background(clients) as start, brokers.channel(2, vhost="shop") as channel:
+            brokers.evaluate("sys:suspend('shop_moved').")
+            for client, (count, body) in zip(clients, [(40, BODY), (3000, b"x")] * 2, strict=True):
+                start(sender("amqp091", client, "moved"), count, body)
+            eventually(lambda: number(brokers, WAITING, 2) == number(brokers, TAKEN_PLACES, 2) == 1)
+            brokers.kill(1)
+
+            eventually(lambda: depth(channel, "moved") == 4 + 2 * 3040, 90)
+            eventually(lambda: number(brokers, COUNTED, 2) == number(brokers, TAKEN_PLACES, 2) == 0, 20)
+
+        for client in clients:
+            client.socket.close()
