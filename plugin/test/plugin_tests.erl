@@ -17,6 +17,37 @@ every_form_of_a_backend_is_chained_once_test_() ->
      || {Backend, Authz} <- [{a, [a]}, {{a, b}, [b]}, {{a, [b, c]}, [b, c]}],
         Once <- [delayed_exchange_access:chained(Backend)], Chained <- [Once, delayed_exchange_access:chained(Once)]].
 
+%% ---- Audit trail ----
+
+only_the_load_balancers_entry_counts_as_the_clients_address_test_() ->
+    Balancer = {10, 0, 0, 9},
+    [?_assertEqual(Client, audit_actor:client(Peer, #{~"x-forwarded-for" => Header}))
+     || {Peer, Header, Client} <- [{Balancer, ~"10.1.2.3", {10, 1, 2, 3}},
+                                   {Balancer, ~"192.0.2.1, 10.1.2.3", {10, 1, 2, 3}},
+                                   {{0, 0, 0, 0, 0, 16#ffff, 16#0a00, 9}, ~"2001:db8::1", {16#2001, 16#db8, 0, 0, 0, 0, 0, 1}},
+                                   {Balancer, <<"192.0.2.1, ", 255>>, Balancer},
+                                   {Balancer, <<>>, Balancer},
+                                   {{127, 0, 0, 1}, ~"192.0.2.1", {127, 0, 0, 1}}]].
+
+a_connections_name_gives_its_address_test_() ->
+    [?_assertEqual(Address, audit_actor:address(Name))
+     || {Name, Address} <- [{~"10.1.2.3:50000 -> 10.0.0.4:5672", ~"10.1.2.3"}, {~"[::1]:50000 -> [::1]:5672", ~"::1"},
+                            {~"<rabbit@a.1.2.3>", unknown}]].
+
+a_long_value_is_cut_test() ->
+    Start = binary:copy(~"a", 1023),
+    ?assertEqual(<<"name=\"", Start/binary, "\\xc3\"...">>, audit_line:format(#{name => <<Start/binary, "é and more"/utf8>>})).
+
+only_the_oldest_audit_files_are_removed_and_numbers_ascend_test() ->
+    Directory = filename:join(filename:dirname(code:which(?MODULE)), "audit"),
+    Path = fun(Number) -> filename:join(Directory, integer_to_list(Number) ++ ".log") end,
+    Future = os:system_time(millisecond) + ?DAY,
+    ok = filelib:ensure_path(Directory),
+    [ok = file:write_file(Path(Number), <<>>) || Number <- [Future | lists:seq(9, 207)]],
+
+    ?assertEqual(Path(Future + 1), audit_log:next_file(Directory)),
+    ?assertEqual([9], [Number || Number <- [Future | lists:seq(9, 207)], not filelib:is_file(Path(Number))]).
+
 %% ---- Delays ----
 
 delay_test_() ->

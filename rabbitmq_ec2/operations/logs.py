@@ -3,13 +3,14 @@
 import json
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Annotated, Any, Literal
 
 import typer
 
+from rabbitmq_ec2.cluster import audit
 from rabbitmq_ec2.operations.cli import Env, Json, reported
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.operations.clients.environment import find_environment
@@ -22,7 +23,7 @@ FOLLOW_SECONDS = 2.0
 LATE_SECONDS = 60
 """So much later than the newest a line may arrive, and is still shown by `--follow`."""
 
-Service = Literal["rabbitmq", "consul", "boot", "agent"]
+Service = Literal["rabbitmq", "consul", "boot", "agent", "audit"]
 
 _AGO = re.compile(r"(\d+)([smhd])")
 _UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
@@ -55,6 +56,16 @@ class Search:
     """The beginning of an instance's id or of a boot's."""
     text: str = ""
 
+    @property
+    def stream_prefixes(self) -> list[str]:
+        """Of the log streams that can have such lines."""
+        node = f"{self.node}/" if self.node else ""
+        if self.service == audit.SERVICE:
+            return [audit.STREAM_PREFIX + node]
+        if self.node and not self.service:
+            return [node, audit.STREAM_PREFIX + node]
+        return [node]
+
     def finds(self, line: Line) -> bool:
         """Whether a line is wanted."""
         return (
@@ -66,15 +77,12 @@ class Search:
 
 def read(deployment: Deployment, search: Search, since: datetime) -> list[tuple[str, Line]]:
     """The lines since a time, of all nodes in one order, each with its id in CloudWatch Logs."""
-    streams: dict[str, Any] = {"logStreamNamePrefix": f"{search.node}/"} if search.node else {}
-    pages = deployment.aws.logs.get_paginator("filter_log_events").paginate(
-        logGroupName=deployment.parameter("log-group"), startTime=int(since.timestamp() * 1000), **streams
-    )
+    pages = (page for prefix in search.stream_prefixes for page in _pages(deployment, prefix, since))
     # A page is in order, one page and the next need not be.
     events = sorted((event for page in pages for event in page["events"]), key=lambda event: event["timestamp"])
     found = []
     for event in events:
-        node, instance_id, boot_id = event["logStreamName"].split("/")
+        node, instance_id, boot_id = event["logStreamName"].removeprefix(audit.STREAM_PREFIX).split("/")
         moment = datetime.fromtimestamp(event["timestamp"] / 1000, UTC)
         line = Line(
             moment.isoformat(timespec="milliseconds"), node, instance_id, boot_id, **json.loads(event["message"])
@@ -82,6 +90,13 @@ def read(deployment: Deployment, search: Search, since: datetime) -> list[tuple[
         if search.finds(line):
             found.append((event["eventId"], line))
     return found
+
+
+def _pages(deployment: Deployment, prefix: str, since: datetime) -> Iterable[Any]:
+    streams: dict[str, Any] = {"logStreamNamePrefix": prefix} if prefix else {}
+    return deployment.aws.logs.get_paginator("filter_log_events").paginate(
+        logGroupName=deployment.parameter("log-group"), startTime=int(since.timestamp() * 1000), **streams
+    )
 
 
 def follow(deployment: Deployment, search: Search, since: datetime) -> Iterator[Line]:
@@ -125,7 +140,7 @@ def logs(
     node: Annotated[str, typer.Argument(help="Node name or Availability Zone. Default: all nodes.")] = "",
     env: Env = "local",
     since: Annotated[str, typer.Option(help="Start time: 30s, 10m, 2h, 3d, or ISO 8601.")] = "10m",
-    service: Annotated[Service | None, typer.Option(help="Only this service.")] = None,
+    service: Annotated[Service | None, typer.Option(help="Only this service. `audit` shows who did what.")] = None,
     boot: Annotated[str, typer.Option(help="Only this instance ID or boot ID.")] = "",
     grep: Annotated[str, typer.Option(help="Only lines containing this text, ignoring case.")] = "",
     keep_on: Annotated[bool, typer.Option("--follow", "-f", help="Stream new lines.")] = False,

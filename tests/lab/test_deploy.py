@@ -69,6 +69,26 @@ def test_a_client_on_this_machine_uses_the_printed_endpoint(lab: Lab) -> None:
         assert body == b"hello"
 
 
+def test_the_audit_trail_names_who_purged_a_queue(lab: Lab) -> None:
+    user, url = lab.credentials(), lab.deployment.parameter("management-url")
+    login = pika.PlainCredentials(user.username, user.password)
+    with pika.BlockingConnection(pika.ConnectionParameters(*lab.amqp_address(), credentials=login)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("audited", durable=True)
+        channel.basic_publish("", "audited", b"hello")
+        channel.queue_purge("audited")
+    forged = {"X-Forwarded-For": "192.0.2.1"}
+    requests.delete(f"{url}/api/queues/%2F/audited", auth=(user.username, user.password), headers=forged, timeout=10)
+
+    search = Search(service="audit", text='name="audited"')
+    (_, purged), (_, deleted) = _eventually(lambda: read(lab.deployment, search, begin("5m")), lambda found: found[1:])
+
+    assert purged.message.startswith(f'action=purge kind=queue name="audited" vhost="/" count=1 user="{user.username}"')
+    # This machine's address, and neither the forged one nor the load balancer's in the VPC.
+    assert re.fullmatch(r'action=delete .* address="127\.[0-9.]+" via=http', deleted.message)
+
+
 def test_the_management_page_opens(lab: Lab) -> None:
     page = requests.get(lab.deployment.parameter("management-url"), timeout=10)
     assert page.status_code == 200

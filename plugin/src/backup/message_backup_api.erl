@@ -39,13 +39,13 @@ resource_exists(Req, Context) ->
 content_types_provided(Req, Context) -> {[{<<"application/json">>, read}], Req, Context}.
 content_types_accepted(Req, Context) -> {[{'*', write}], Req, Context}.
 
-read(Req0, Context) ->
+read(Req0, #context{user = User} = Context) ->
     case resource(Req0) of
         messages ->
             #{rate := Rate, format := Format} = cowboy_req:match_qs([{rate, int}, {format, int, 1}], Req0),
             cowboy_req:cast({set_options, #{idle_timeout => infinity}}, Req0),
             Req = cowboy_req:stream_reply(200, #{<<"content-type">> => <<"application/octet-stream">>}, Req0),
-            message_backup_export:run(fun(Data) -> cowboy_req:stream_body(Data, nofin, Req) end, Rate, Format),
+            export(Rate, Format, User, Req),
             cowboy_req:stream_body(<<>>, fin, Req),
             {stop, Req, Context};
         definitions -> {message_backup_definitions:export(), Req0, Context};
@@ -54,12 +54,28 @@ read(Req0, Context) ->
         _ -> {<<"{}">>, Req0, Context}
     end.
 
-write(Req0, #context{user = #user{username = User}} = Context) ->
+%% The audit trail also gets a copy that the client breaks off, which kills this process.
+export(Rate, Format, User, Req) ->
+    Count = counters:new(1, []),
+    Request = self(),
+    spawn(fun() ->
+                  Ref = monitor(process, Request),
+                  receive {'DOWN', Ref, _, _, _} -> ok end,
+                  plugin_audit:record(read, {User, Req}, {backup, none, none}, #{count => counters:get(Count, 1)})
+          end),
+
+    Write = fun(Frame) ->
+                    counters:add(Count, 1, message_backup_export:messages_in(Frame)),
+                    cowboy_req:stream_body(Frame, nofin, Req)
+            end,
+    message_backup_export:run(Write, Rate, Format).
+
+write(Req0, #context{user = #user{username = Username} = User} = Context) ->
     {Body, Req} = body(Req0, []),
     Result = case resource(Req) of
-                 definitions -> message_backup_definitions:import(Body, User);
+                 definitions -> message_backup_definitions:import(Body, Username);
                  leases -> message_backup_leases:renew(Body);
-                 {queue, QName} -> message_backup_import:append(QName, Body)
+                 {queue, QName} -> message_backup_import:append(QName, Body, {User, Req})
              end,
     case Result of
         ok -> {true, Req, Context};

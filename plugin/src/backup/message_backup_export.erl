@@ -12,7 +12,7 @@
 %% A queue that cannot be read is reported, and the others are still copied. A failing node ends the whole copy.
 -module(message_backup_export).
 -include_lib("rabbit_common/include/resource.hrl").
--export([run/3, count/1]).
+-export([run/3, count/1, messages_in/1]).
 
 %% A busy cluster may compact in every round. To be missed, a message would have to move in each one.
 -define(MAX_ROUNDS, 8).
@@ -47,14 +47,17 @@ run(Write, Rate, Format) ->
 %% How many messages a copy of one short queue would hold, without a second look. Throws {failed, Format, Arguments}.
 count(Q) ->
     Count = counters:new(1, []),
-    Write = fun([<<$M, _:32>>, [<<N:32>>, _]]) ->
-                    counters:add(Count, 1, N),
-                    counters:get(Count, 1) =< ?COUNT_LIMIT orelse throw({failed, "too many messages to count", []});
-               (_) -> ok
+    Write = fun(Frame) ->
+                    counters:add(Count, 1, messages_in(Frame)),
+                    counters:get(Count, 1) =< ?COUNT_LIMIT orelse throw({failed, "too many messages to count", []})
             end,
     Sink = #sink{write = Write, rate = ?COUNT_RATE},
     [copy(Log, wanted(Live, Last, -1), Sink) || Log := {Last, _} = Live <- sweep(logs([Q]), live, Sink)],
     counters:get(Count, 1).
+
+-spec messages_in(Frame :: iolist()) -> non_neg_integer().
+messages_in([<<$M, _:32>>, [<<Count:32>>, _]]) -> Count;
+messages_in(_) -> 0.
 
 rounds(Round, Copied, Sink) ->
     %% list/0 would silently leave out the classic queues of a node that was shut down.

@@ -2,7 +2,7 @@
 %% nothing, and the counts are deleted with the queue. A batch is announced there first: if its node fails before it is
 %% counted, it is appended again and reported as uncertain.
 -module(message_backup_import).
--export([state/1, append/2, messages/1]).
+-export([state/1, append/3, messages/1]).
 %% For replaying dead letters
 -export([rejects/1, room/1, publish/3]).
 
@@ -40,9 +40,9 @@ counts(_, Q) ->
     {Messages, Consumers}.
 
 %% Appends in a process of its own, which finishes the batch even if the client disconnects.
-append(QName, Request) ->
+append(QName, Request, Actor) ->
     Append = fun() ->
-                     try append_new(QName, parse(Request))
+                     try append_new(QName, parse(Request), Actor)
                      catch throw:Why -> {error, Why};
                            _:Reason:Stack ->
                                logger:error("Cannot restore messages into ~ts: ~0p",
@@ -72,7 +72,7 @@ parse(Request) ->
 
 messages(Bytes) -> message_backup_terms:messages(Bytes).
 
-append_new(QName, #{first := First, messages := Messages, via := Via} = Request) ->
+append_new(QName, #{first := First, messages := Messages, via := Via, key := Key} = Request, Actor) ->
     First =:= 0 andalso quorum_compat_overflow:reconcile_queue(lookup(QName)),
     Q = lookup(QName),
     Into = case Via of none -> Q; _ -> lookup(rabbit_misc:r(QName, queue, Via)) end,
@@ -97,6 +97,7 @@ append_new(QName, #{first := First, messages := Messages, via := Via} = Request)
                              end,
     Limit =:= paused andalso Unconfirmed =:= [] andalso quorum_compat_maxlen:resume(Into),
     Added = [Number || {Number, _} <- Fitting] -- (Refused ++ Unconfirmed),
+    plugin_audit:add(restore, Actor, QName, #{backup => Key}, length(Added)),
     Failed = maps:from_keys(Excess ++ Refused ++ Unconfirmed, true),
     Position = max(Done, lists:min([First + length(Messages) | maps:keys(Failed)])),
     Settled = [Fate || {Number, _} = Fate <- Fates, Number < Position, not is_map_key(Number, Failed)],

@@ -28,7 +28,8 @@ init(Part) ->
            || {Module, Args} <- processes(Part), not plugin_optional:is_left_out(Module)]}}.
 
 processes(delayed_exchange) ->
-    [{delayed_exchange_manager, []}, {plugin_sweeper, [bindings]}, {migration_shovels, []}, {migration_renewal, []}];
+    [{audit_log, []}, {delayed_exchange_manager, []}, {plugin_sweeper, [bindings]}, {migration_shovels, []},
+     {migration_renewal, []}];
 processes(compatibility) -> [{plugin_sweeper, [policies]}];
 processes(backup) -> []; % Each request runs in processes of its own, which are linked to no other part.
 processes(budgets) -> [{vhost_budget, []}, {vhost_growth, []}];

@@ -10,6 +10,7 @@ import re
 from collections import Counter
 from dataclasses import dataclass, field
 
+from rabbitmq_ec2.cluster import audit
 from rabbitmq_ec2.cluster.limits import PROBE_VHOST
 from rabbitmq_ec2.node.logs.batch import BYTES_BESIDE_TEXT
 from rabbitmq_ec2.node.logs.journal_lines import Line
@@ -71,6 +72,8 @@ class Budget:
     def admit(self, line: Line) -> Line | None:
         """What to send of a line, if anything."""
         self._last = line
+        if line.service == audit.SERVICE:  # the broker limits it for each user, so that none can displace another
+            return line
         if is_probe_routine(line):
             return None
         key, minute = (line.service, bool(_SEVERE.search(line.message[:60]))), line.timestamp // 60_000

@@ -1,4 +1,4 @@
-"""Sends the journal to CloudWatch Logs as it is written.
+"""Sends the journal and the audit trail to CloudWatch Logs as it is written.
 
 A program of its own, which starts before boot and agent and ends after them: what a boot says when it refuses, and the
 last lines of a departure, get out like any other line. Each line within the budget arrives at least once: twice only if
@@ -10,16 +10,20 @@ from __future__ import annotations
 import contextlib
 import math
 import signal
+import threading
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Callable, Protocol
 
+from rabbitmq_ec2.cluster.audit import STREAM_PREFIX
 from rabbitmq_ec2.cluster.aws import Aws, AwsError, error_code
 from rabbitmq_ec2.cluster.clock import Clock
 from rabbitmq_ec2.cluster.commands import Runner, run
 from rabbitmq_ec2.cluster.configuration import read_instance
 from rabbitmq_ec2.cluster.errors import NotYet, Refusal
 from rabbitmq_ec2.cluster.journal import log
+from rabbitmq_ec2.node.logs.audit_files import AuditFiles
 from rabbitmq_ec2.node.logs.batch import Batch
 from rabbitmq_ec2.node.logs.budget import Budget
 from rabbitmq_ec2.node.logs.journal_lines import Journal, Line
@@ -42,7 +46,7 @@ REPORT_SECONDS = 60.0
 
 
 class Source(Protocol):
-    """What reads the journal."""
+    """What reads the journal or the audit trail."""
 
     def read(self, seconds: float | None) -> list[Line] | None:
         """What comes next; None at the end."""
@@ -163,6 +167,33 @@ class Shipper:
         unfinished.replace(self._place)
 
 
+def audit_shipper(
+    client: CloudWatchLogsClient, group: str, stream: str, paths: Paths, *, clock: Clock, run: Runner = run
+) -> Shipper:
+    """Has its own streams and cursor, so that no backlog in the journal delays the audit trail."""
+    boot = paths.boot_id.read_text().strip().replace("-", "")  # as the journal writes it
+    files = partial(AuditFiles, paths.audit_trail, boot, clock)
+    return Shipper(client, group, STREAM_PREFIX + stream, paths.audit_cursor, clock=clock, run=run, open_journal=files)
+
+
+def ship_both(journal: Shipper, audit: Shipper) -> None:
+    """Run until `journal` is told to end. A failure of either ends both, and systemd then starts the program again."""
+
+    def ship_audit() -> None:
+        try:
+            audit.ship()
+        except Exception:
+            log.exception("shipping the audit trail failed")
+            journal.end()
+
+    thread = threading.Thread(target=ship_audit, name="audit", daemon=True)
+    thread.start()
+
+    journal.ship()
+    audit.end()
+    thread.join()
+
+
 def ship(paths: Paths = Paths()) -> int:  # noqa: B008 - immutable
     """Run the shipper until systemd ends it; returns the exit code. SIGTERM may be blocked until it can be answered."""
     try:
@@ -172,8 +203,10 @@ def ship(paths: Paths = Paths()) -> int:  # noqa: B008 - immutable
         log.error("log shipping failed: %s", error)
         return 1
     client = Aws(instance.region).logs
-    shipper = Shipper(client, instance.log_group, f"{instance.node}/{me}", paths.log_cursor, clock=Clock())
-    signal.signal(signal.SIGTERM, lambda *_: shipper.end())
+    stream = f"{instance.node}/{me}"
+    journal = Shipper(client, instance.log_group, stream, paths.log_cursor, clock=Clock())
+    audit = audit_shipper(client, instance.log_group, stream, paths, clock=Clock())
+    signal.signal(signal.SIGTERM, lambda *_: journal.end())
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
-    shipper.ship()
+    ship_both(journal, audit)
     return 0

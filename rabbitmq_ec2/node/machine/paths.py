@@ -54,6 +54,21 @@ class Paths:
         return self.root / "var/lib/rabbitmq-node/log-cursor"
 
     @property
+    def audit_cursor(self) -> Path:
+        """How much of the audit trail CloudWatch Logs has."""
+        return self.root / "var/lib/rabbitmq-node/audit-cursor"
+
+    @property
+    def audit_trail(self) -> Path:
+        """Where the plugin writes who did what."""
+        return self.root / "var/log/rabbitmq/audit"
+
+    @property
+    def boot_id(self) -> Path:
+        """The kernel's ID of this boot."""
+        return self.root / "proc/sys/kernel/random/boot_id"
+
+    @property
     def volume_tags(self) -> Path:
         """The tags that the agent has put on the root volume."""
         return self.root / "var/lib/rabbitmq-node/volume-tags.json"

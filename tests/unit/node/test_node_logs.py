@@ -232,5 +232,7 @@ def test_a_program_that_is_ended_while_it_starts_sends_what_there_is(
     monkeypatch.setattr("rabbitmq_ec2.node.logs.shipper.Metadata", lambda: SimpleNamespace(must=lambda _: "i-1"))
     monkeypatch.setattr("rabbitmq_ec2.node.logs.shipper.Aws", lambda _: SimpleNamespace(logs=None))
     monkeypatch.setattr("rabbitmq_ec2.node.logs.shipper.Shipper", lambda *_, **__: program)
+    audit = SimpleNamespace(end=lambda: signals.append("audit trail asked to end"), ship=lambda: None)
+    monkeypatch.setattr("rabbitmq_ec2.node.logs.shipper.audit_shipper", lambda *_, **__: audit)
     assert main(["logs"]) == 0
-    assert signals == ["asked to end", "sent"]
+    assert signals == ["asked to end", "sent", "audit trail asked to end"]

@@ -60,6 +60,33 @@ def test_lines_are_found_by_node_boot_service_and_text_in_order_of_time(
     assert [line.message for _, line in read(deployment, search, since)] == found
 
 
+@pytest.mark.parametrize(
+    ("search", "found"),
+    [
+        (Search(service="audit"), ["purge", "delete"]),
+        (Search(node=A, service="audit"), ["purge"]),
+        (Search(node=B), ["Two", "delete"]),
+        (Search(node=B, service="rabbitmq"), ["Two"]),
+        (Search(text="purge"), ["purge"]),
+    ],
+)
+def test_the_audit_trail_is_shown_alone_or_among_the_other_lines(
+    aws: EmulatedAws, deployment: Deployment, search: Search, found: list[str]
+) -> None:
+    write(aws, f"audit.{A}/i-old/b1", 45, "audit", "purge")
+    write(aws, f"audit.{B}/i-b/b2", 35, "audit", "delete")
+
+    lines = [line for _, line in read(deployment, search, begin("1m"))]
+
+    assert [line.message for line in lines] == found
+    assert {line.node for line in lines} <= {A, B}
+
+
+def test_a_search_for_the_audit_trail_reads_no_other_stream(aws: EmulatedAws, deployment: Deployment) -> None:
+    write(aws, f"{A}/i-old/b1", 45, "audit", "in the journal's stream")
+    assert read(deployment, Search(service="audit"), begin("1m")) == []
+
+
 def test_only_lines_since_then(deployment: Deployment) -> None:
     [(_, line)] = read(deployment, Search(), begin("25s"))
     assert str(line).endswith(f"+00:00 {A} i-new boot: four")

@@ -1,0 +1,6 @@
+"""The names under which the nodes send the audit trail to CloudWatch Logs."""
+
+SERVICE = "audit"
+
+STREAM_PREFIX = "audit."
+"""Before the node's name. A search for the trail then reads no other line, however many there are."""
