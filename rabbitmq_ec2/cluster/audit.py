@@ -1,5 +1,7 @@
 """The names under which the nodes send the audit trail to CloudWatch Logs."""
 
+from __future__ import annotations
+
 SERVICE = "audit"
 
 STREAM_PREFIX = "audit."
