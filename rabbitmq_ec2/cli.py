@@ -56,6 +56,7 @@ GROUPS = {
         "rotate": Command("operations.rotate.command:rotate", "Rotate a secret."),
         "backup": Command("operations.backup.commands:backup_commands", "Take and list backups."),
         "restore": Command("operations.backup.commands:restore", "Restore definitions and messages from a backup."),
+        "cancel": Command("operations.messages.cancel:cancel", "Cancel a delayed message by its ID."),
         "dead-letters": Command(
             "operations.dead_letters.commands:dead_letter_commands", "Inspect, replay or delete dead letters."
         ),

@@ -4,6 +4,7 @@
 %% the leader would crash. So the consistent query here ignores the state, and a local query, which Ra catches, follows it.
 -module(quorum_compat_queue).
 -export([is_of_probe/1, lookup/1, leader/1, query/2, query/3, ask/4, confirm_leader/2, applied/2, command/2, insist/2]).
+-export([pipeline/2]).
 %% For Ra, and for the boot check
 -export([answer/4, make/1]).
 
@@ -111,10 +112,23 @@ command(Q, Command) ->
         _ -> unavailable
     end.
 
+%% Sends a command without waiting for its result. It is lost if the leader changes.
+-spec pipeline(amqqueue:amqqueue(), tuple()) -> ok.
+pipeline(Q, Command) -> ra:pipeline_command(leader(Q), make(Command), no_correlation, normal).
+
 %% A failing command crashes every replica, so plugin_shapes tries each of these before the server starts.
 make({enqueue, Msg}) -> rabbit_fifo:make_enqueue(undefined, undefined, Msg);
 make({settle, Consumer, Ids}) -> rabbit_fifo:make_settle(Consumer, Ids);
 make({remove, Consumer}) -> rabbit_fifo:make_checkout(Consumer, remove, #{});
+%% The consumer keeps its messages, and gets no more.
+make({cancel, Consumer}) -> rabbit_fifo:make_checkout(Consumer, cancel, #{});
+make({return, Key, Ids, Annotations}) -> rabbit_fifo:make_modify(Key, Ids, false, false, Annotations);
+%% These two deliver delayed messages early: the earliest ones, or those with a deferral token.
+make({hasten, Count}) -> rabbit_fifo:make_delayed({retry, Count});
+make({claim, Key, Token}) -> rabbit_fifo:make_delayed({assign_deferred, Key, [Token]});
+%% A consumer that is served first, and holds at most Count messages.
+make({outrank, Consumer, Count}) ->
+    rabbit_fifo:make_checkout(Consumer, {auto, {simple_prefetch, Count}}, #{ack => true, prefetch => Count, args => [], priority => 1});
 %% A second checkout updates a consumer in place (merge_consumer/5, rabbit_fifo.erl).
 make({prefetch, Consumer, Count, Args, User}) ->
     Spec = {auto, {simple_prefetch, case Count of 0 -> ?UNLIMITED; _ -> Count end}},

@@ -5,12 +5,13 @@
 %% The modules that work only together, and what is lost without them. For a guard, guards.json says that.
 features() ->
     [{[migration_inlet], "A migrated message shows another exchange than the one to which it was published."},
+     {[delayed_exchange_cancel_api, delayed_exchange_cancel, delayed_exchange_removal], "Delayed messages cannot be canceled."},
      {[dead_letters_api, dead_letters_access, dead_letters_fanout, dead_letters_hold, dead_letters_message, dead_letters_retry,
        dead_letters_sweep, dead_letters_target],
       "Replayed dead letters have their exchange and routing key only in headers."},
      {[inspect_activity, inspect_activity_api, inspect_churn], "status --teams and status --vhost get no answer from this node."},
-     {[inspect_messages_api, inspect_message, inspect_messages, inspect_replica, inspect_slots, inspect_state],
-      "`rabbitmq-ec2 messages` cannot show or find messages."},
+     {[inspect_messages_api, inspect_index, inspect_message, inspect_messages, inspect_replica, inspect_slots, inspect_state],
+      "`rabbitmq-ec2 messages` cannot show or find messages, and delayed ones cannot be canceled."},
      {[migration_shovel_drain, migration_shovels],
       "A migration's shovel can compete with returning consumers, and repeat messages while it is refused."},
      {[migration_renewal], "A migration's source queue with x-expires can expire while no command runs."},

@@ -7,6 +7,8 @@
 %% The state versions of quorum queues in RabbitMQ 4.2, and in 4.3, where they first hold and list messages.
 -define(OLDEST, 7).
 -define(HOLDING, 8).
+%% That of RabbitMQ 4.4, where several messages can share a deferral token.
+-define(SHARING, 9).
 -define(TAG, <<"check">>).
 -define(NOW, 1000000).
 -define(LEASE, 5000).
@@ -24,6 +26,8 @@ of_server() ->
                 {compatibility, "length limits", ?OLDEST, fun limits/1},
                 {backup, "settling", ?HOLDING, fun settling/1},
                 {backup, "delivered messages", ?HOLDING, fun delivered/1},
+                {backup, "taking the earliest messages", ?HOLDING, fun hastening/1},
+                {backup, "taking messages by a token", ?SHARING, fun claiming/1},
                 {backup, "live entries", ?HOLDING, fun live_entries/1}],
     failing([{delayed_exchange, "messages", fun messages/0}, {delayed_exchange, "routing table", fun routing_table/0},
              {backup, "messages in a backup", fun archived_messages/0}]
@@ -92,6 +96,21 @@ delivered(Empty) ->
     {Version, _, State} = Queue = with_message(with_message(with_consumer(Empty))),
     1 = ask(query_messages_ready, Queue),
     [{0, {2, _}}] = answer(get_checked_out, [{?TAG, self()}, 0, 1], Version, State).
+
+hastening(Empty) -> taking_early(Empty, #{}, fun(_) -> {hasten, 1} end).
+
+claiming(Empty) -> taking_early(Empty, #{<<"x-opt-deferral-token">> => <<"token">>}, fun(Key) -> {claim, Key, <<"token">>} end).
+
+taking_early(Empty, Annotations, Take) ->
+    Consumer = {?TAG, self()},
+    Queue = with_message(command({outrank, Consumer, 1}, Empty)),
+    [Key] = maps:keys(ask(query_consumers, Queue)),
+    Held = command({return, Key, [0], Annotations#{<<"x-opt-delivery-time">> => 2 * ?NOW}}, Queue),
+
+    {Version, _, State} = Taken = command({cancel, Consumer}, command(Take(Key), Held)),
+    [{1, {2, Header}}] = answer(get_checked_out, [Key, 0, 1], Version, State),
+    2 * ?NOW = delayed_exchange_parking:time(Header),
+    0 = ask(query_messages_total, command({settle, Key, [1]}, Taken)).
 
 live_entries(Empty) ->
     {ra_seq, [1]} = ask(live_indexes, with_message(Empty)),

@@ -13,10 +13,10 @@
 
 %% `origin` and `reason` are filters, unless they are empty. Without `apply`, nothing changes. `force` ignores TTLs.
 %% `expect` is empty, or an earlier outcome's `selection`: nothing is deleted unless the letters are the same.
-%% A replay needs `user`.
+%% `ids` is a filter too. A replay needs `user`. What `actor` reads or changes is audited.
 -type request() :: #{queue := rabbit_amqqueue:name(), act := look | replay | delete, apply := boolean(), force := boolean(),
                      origin := binary(), reason := binary(), limit := pos_integer() | null, expect := binary(),
-                     user => #user{}}.
+                     ids => [binary()], user => #user{}, actor => plugin_audit:actor()}.
 
 %% Letters are counted by their queue and reason, and by the queue that a replay sends them to.
 -type group() :: {Origin :: {binary(), binary()}, Target :: binary()}.
@@ -24,6 +24,8 @@
 -record(sweep, {request :: request(),
                 client :: pid(),
                 hold :: dead_letters_hold:hold() | undefined,
+                %% The letters that have been removed, which an interrupted sweep must audit too.
+                removed = counters:new(1, []) :: counters:counters_ref(),
                 selected = 0 :: non_neg_integer(),
                 previews = [] :: [map()],
                 %% The queues of which a replay has previewed a letter.
@@ -57,7 +59,7 @@ alone(#{queue := QName}, Sweep) ->
         Outcome -> Outcome
     end.
 
-sweep(Q, #sweep{request = #{apply := Apply}} = Start) ->
+sweep(Q, #sweep{request = #{act := Act, apply := Apply}} = Start) ->
     {{_, Ranges}, _} = read(Q, live, Start),
     Hold = case Apply of true -> dead_letters_hold:open(Q, fun() -> require_client(Start) end); false -> undefined end,
 
@@ -69,14 +71,21 @@ sweep(Q, #sweep{request = #{apply := Apply}} = Start) ->
         Remaining = case Apply of true -> dead_letters_hold:remaining(Swept#sweep.hold); false -> [] end,
         #sweep{fates = Fates} = count([{Group, done} || Group <- Remaining], -1, Swept),
 
+        audit(read, length(Previews), Start),
         #{waiting => lists:sum([To - From + 1 || {From, To} <- Ranges]), selection => Selection,
           previews => lists:reverse(Previews), taken_back => length(Remaining),
           paced => [Name || Name := Target <- Targets, dead_letters_target:is_paced(Target)],
           fates => [#{queue => Queue, reason => Reason, target => To, fate => Fate, count => Count}
                     || {{{Queue, Reason}, To}, Fate} := Count <- Fates, Count > 0]}
     after
+        audit(case Act of delete -> purge; _ -> Act end, counters:get(Start#sweep.removed, 1), Start),
         case Apply of true -> dead_letters_hold:close(Hold); false -> ok end
     end.
+
+audit(Action, Count, #sweep{request = #{actor := Actor, queue := QName}}) when Count > 0 ->
+    plugin_audit:record(Action, Actor, QName, #{count => Count});
+audit(_, _, _) ->
+    ok.
 
 %% ---- Selecting ----
 
@@ -104,9 +113,9 @@ require_client(#sweep{client = Client}) ->
         false -> throw(abandoned)
     end.
 
-select(Messages, #sweep{request = #{act := Act, origin := From, reason := For}, selected = Before} = Sweep0) ->
+select(Messages, #sweep{request = #{act := Act, origin := From, reason := For} = Request, selected = Before} = Sweep0) ->
     Matching = [{Origin, Msg} || Msg <- Messages, {Queue, Reason} = Origin <- [dead_letters_message:origin(Msg)],
-                                 lists:member(From, [<<>>, Queue]), lists:member(For, [<<>>, Reason])],
+                                 lists:member(From, [<<>>, Queue]), lists:member(For, [<<>>, Reason]), has_id(Msg, Request)],
     case Act of
         look ->
             {Letters, Sweep} = within_limit(Matching, Sweep0),
@@ -118,6 +127,9 @@ select(Messages, #sweep{request = #{act := Act, origin := From, reason := For}, 
             {Letters, Sweep} = lists:foldl(fun address/2, {[], Sweep0}, Matching),
             maps:fold(fun replay/3, Sweep, maps:groups_from_list(fun({{_, Queues}, _, _}) -> Queues end, lists:reverse(Letters)))
     end.
+
+has_id(Msg, #{ids := [_ | _] = Ids}) -> lists:any(fun(Id) -> inspect_message:has_own_id(Msg, Id) end, Ids);
+has_id(_, _) -> true.
 
 within_limit(Matching, #sweep{request = #{limit := Limit}, selected = Before} = Sweep) ->
     Letters = case Limit of null -> Matching; _ -> lists:sublist(Matching, Limit - Before) end,
@@ -131,6 +143,10 @@ count(Outcomes, Sweep) -> count(Outcomes, 1, Sweep).
 
 count(Outcomes, Step, #sweep{fates = Fates} = Sweep) ->
     Sweep#sweep{fates = lists:foldl(fun(Key, Sums) -> Sums#{Key => maps:get(Key, Sums, 0) + Step} end, Fates, Outcomes)}.
+
+remove(Letters, Hold, #sweep{removed = Removed}) ->
+    counters:add(Removed, 1, length(Letters)),
+    dead_letters_hold:remove(Letters, Hold).
 
 %% ---- Deleting ----
 
@@ -154,7 +170,7 @@ delete(Origin, Fingerprints, #sweep{hold = Hold0} = Sweep) ->
 
     Group = {Origin, <<>>},
     {Held, Elsewhere} = lists:partition(fun(One) -> One =/= elsewhere end, Taken),
-    Hold = dead_letters_hold:remove([{One, Group} || One <- Held], Hold1),
+    Hold = remove([{One, Group} || One <- Held], Hold1, Sweep),
     count([{Group, done} || _ <- Held] ++ [{Group, elsewhere} || _ <- Elsewhere], Sweep#sweep{hold = Hold}).
 
 %% ---- Replaying ----
@@ -239,7 +255,7 @@ send(Letters, Targets0, #sweep{hold = Hold0} = Sweep) ->
 
     {Fates, Targets} = dead_letters_fanout:send([Msg || {_, {_, _, Msg}} <- Held], Targets0),
     Sent = [{One, {Origin, To}, Fate} || {{One, {{Origin, _}, _, _}}, {To, Fate}} <- lists:zip(Held, Fates)],
-    Hold = dead_letters_hold:remove([{One, Group} || {One, Group, done} <- Sent], Hold1),
+    Hold = remove([{One, Group} || {One, Group, done} <- Sent], Hold1, Sweep),
 
     Outcomes = [{Group, Fate} || {_, Group, Fate} <- Sent]
                ++ [{{Origin, To}, elsewhere} || {_, {{Origin, [To | _]}, _, _}} <- Elsewhere],

@@ -23,9 +23,9 @@
 %% For the boot step, and for other nodes
 -export([register/0, unregister/0, figures/1]).
 %% For the other modules
--export([is_delay_queue/1, led_queues/0, leads/1, exchange_of/1, exists/1, remove_if_unused/1, show_late/1, fence/1]).
--export([client/0, consume/1, is_consumer/1, stop_consuming/2, hear/2, settle/3, hold_until/5, deliver/4]).
--export([is_stray/1, due/1, size/1, left/1, released/1, expires/1, set_aside_ttl/1, targets/2]).
+-export([is_delay_queue/1, led_queues/0, leads/1, queue_of/1, exchange_of/1, exists/1, remove_if_unused/1, show_late/1, fence/1]).
+-export([client/0, consume/1, is_consumer/1, stop_consuming/2, hear/2, settle/4, batches/2, deliver/4]).
+-export([is_stray/1, delay/1, due/1, size/1, left/1, released/1, expires/1, set_aside_ttl/1, targets/2]).
 
 -rabbit_boot_step({?MODULE, [{description, "exchange type x-delayed-message, on quorum queues"},
                              {mfa, {?MODULE, register, []}},
@@ -345,13 +345,11 @@ news_of({settled, _, Refs}) -> [{taken, Refs}];
 news_of({rejected, _, _, Refs}) -> [{refused, Refs}];
 news_of(_) -> [].
 
-settle(QName, Ids, Client) -> settle(QName, complete, Ids, Client).
-
-%% Returns messages to the queue, to be redelivered at Time. Left lists the queues that still need them, or is `all`.
+%% The outcomes that make the queue redeliver messages at Time. Left lists the queues that still need them, or is `all`.
 %% The queue keeps the annotations in memory for each message, so `all` is left out.
-hold_until(QName, Time, Left, Ids, Client) ->
-    Annotations = maps:from_list([{<<"x-opt-delivery-time">>, Time} | [{?LEFT, Left} || Left =/= all]]),
-    settle(QName, {modify, false, false, Annotations}, Ids, Client).
+batches(QName, Returns) ->
+    Groups = [{Time, #{?LEFT => Left || Left =/= all}, lists:reverse(Ids)} || {Time, Left} := Ids <- Returns],
+    [{{modify, false, false, Annotations}, Ids} || {Annotations, Ids} <- delayed_exchange_parking:batches(QName, Groups)].
 
 settle(QName, How, Ids, Client0) ->
     {ok, Client, Actions} = rabbit_queue_type:settle(QName, How, ?TAG, Ids, Client0),
@@ -472,7 +470,7 @@ left(Msg) ->
 released(Msg0) ->
     Msg = lists:foldl(fun(Key, M) -> element(2, mc:take_annotation(Key, M)) end, delayed_exchange_unroutable:unmark(Msg0),
                       [delivery_count, acquired_count, <<"x-delivery-count">>, <<"x-acquired-count">>,
-                       <<"x-opt-delivery-time">>, ?LEFT, ?TTL]),
+                       <<"x-opt-delivery-time">>, <<"x-opt-deferral-token">>, ?LEFT, ?TTL]),
     Delayed = case delay(Msg) of 0 -> Msg; Delay -> mc:set_annotation(<<"x-delay">>, -Delay, Msg) end,
     case mc:get_annotation(?TTL, Msg0) of
         undefined -> Delayed;

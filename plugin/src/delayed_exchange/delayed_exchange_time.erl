@@ -2,6 +2,7 @@
 -module(delayed_exchange_time).
 -compile({no_auto_import, [now/0]}).
 -export([now/0, bounded/1, deadline/1, delay/1, other_delay/1, return/1, due_by/1, near/1, retry/1, paced_retry/2]).
+-export([is_cancelable/1, too_late_until/0, was_ever_cancelable/1]).
 
 %% The delay queue redelivers a message at the last full second that is at least EARLY before its due time. So one command
 %% covers all that are due within a second, and none is late. The worker holds them for the remaining time.
@@ -10,6 +11,11 @@
 -define(TOGETHER, 1000).
 %% A message that is due sooner stays in the worker. This exceeds EARLY, TOGETHER and the worker's RETURN_AFTER combined.
 -define(NEAR, 5000).
+%% A message can be canceled until this long before it is due. That is NEAR, the LEASE after which a busy worker asks again
+%% whether it is a consumer, and CLOCKS, by which two nodes' clocks may differ.
+-define(LEASE, 2000).
+-define(CLOCKS, 3000).
+-define(CANCELABLE, (?NEAR + ?LEASE + ?CLOCKS)).
 %% Ten years. Erlang timers have a limit, so a message with a longer delay is returned again after this time.
 -define(LONGEST_HOLD, 315360000000).
 %% A hundred years stand for "never". The limit of Erlang's timers is about 292.
@@ -45,6 +51,16 @@ other_delay(Typed) ->
     case plugin_decimal:text(Typed) of error -> 0; Text -> other_delay({utf8, Text}) end.
 
 near(Due) -> Due - now() < ?NEAR.
+
+-spec is_cancelable(Due :: integer()) -> boolean().
+is_cancelable(Due) -> Due - now() > ?CANCELABLE.
+
+%% No node cancels a message any more that is due by then.
+-spec too_late_until() -> integer().
+too_late_until() -> now() + ?CANCELABLE - ?CLOCKS.
+
+-spec was_ever_cancelable(Delay :: non_neg_integer()) -> boolean().
+was_ever_cancelable(Delay) -> Delay > ?CANCELABLE - ?CLOCKS.
 
 return(Due) -> (min(Due, now() + ?LONGEST_HOLD) - ?EARLY) div ?TOGETHER * ?TOGETHER.
 

@@ -30,6 +30,7 @@
                 exchange,
                 client,                 % of the delay queue
                 reader,
+                lease = delayed_exchange_lease:new(),
                 unread = queue:new(),   % deliveries of that queue, for the reader
                 is_reading = false,
                 most = ?MOST,
@@ -117,16 +118,24 @@ arrived(Id, Msg, #state{settle = Settle, strays = Strays} = S) ->
         false -> schedule(Id, Msg, S)
     end.
 
-schedule(Id, Msg, #state{held = Held, bytes = Bytes} = S) ->
+schedule(Id, Msg, S) ->
     Due = delayed_exchange_broker:due(Msg),
     case delayed_exchange_time:near(Due) of
         true ->
-            S#state{held = gb_trees:insert({Due, Id}, Msg, Held), bytes = Bytes + delayed_exchange_broker:size(Msg)};
+            hold(Due, Id, Msg, S);
         false ->
             case delayed_exchange_broker:expires(Msg) of
                 true -> replace(Id, Msg, S);
                 false -> return(delayed_exchange_time:return(Due), delayed_exchange_broker:left(Msg), Id, S)
             end
+    end.
+
+hold(Due, Id, Msg, #state{queue = QName, held = Held, bytes = Bytes} = S) ->
+    case delayed_exchange_lease:covers(QName, Msg, S#state.lease) of
+        {true, Lease} ->
+            S#state{lease = Lease, held = gb_trees:insert({Due, Id}, Msg, Held), bytes = Bytes + delayed_exchange_broker:size(Msg)};
+        {false, Lease} ->
+            return(delayed_exchange_time:return(Due), delayed_exchange_broker:left(Msg), Id, S#state{lease = Lease})
     end.
 
 %% A message that came through another exchange has a running TTL. It is replaced by a copy whose TTL is paused.
@@ -265,7 +274,7 @@ give_up(QName, Answer, #state{targets = Targets, going = Going} = S) ->
 
 settle(#state{settle = []} = S) -> S;
 settle(#state{queue = QName, client = Client0, settle = Ids} = S) ->
-    {ok, Client, News} = delayed_exchange_broker:settle(QName, lists:reverse(Ids), Client0),
+    {ok, Client, News} = delayed_exchange_broker:settle(QName, complete, lists:reverse(Ids), Client0),
     news(News, S#state{client = Client, settle = []}).
 
 return(Time, Left, Id, #state{return = Return} = S) ->
@@ -273,11 +282,10 @@ return(Time, Left, Id, #state{return = Return} = S) ->
     start(return, ?RETURN_AFTER, S#state{return = Return#{Key => [Id | maps:get(Key, Return, [])]}}).
 
 return(#state{queue = QName, return = Return} = S0) ->
-    maps:fold(fun({Time, Left}, Ids, #state{client = Client0} = S) ->
-                      {ok, Client, News} =
-                          delayed_exchange_broker:hold_until(QName, Time, Left, lists:reverse(Ids), Client0),
-                      news(News, S#state{client = Client})
-              end, S0#state{return = #{}}, Return).
+    lists:foldl(fun({Outcome, Ids}, #state{client = Client0} = S) ->
+                        {ok, Client, News} = delayed_exchange_broker:settle(QName, Outcome, Ids, Client0),
+                        news(News, S#state{client = Client})
+                end, S0#state{return = #{}}, delayed_exchange_broker:batches(QName, Return)).
 
 %% ---- Once a second ----
 

@@ -11,7 +11,7 @@
 -define(MANAGED, "managed:").
 -define(READ_ONLY, "read-only:").
 
--type right() :: observe | look | change | publish.
+-type right() :: observe | look | change | publish | cancel.
 -export_type([right/0]).
 
 %% For a handler's is_authorized/2. RabbitMQ handles tokens, and logs and answers every failure.
@@ -43,7 +43,7 @@ named_in_access_log(Name, Req) ->
     end.
 
 %% `observe` takes a virtual host, and covers its names and counts. `look` reads the messages of a queue or a delayed exchange,
-%% `change` removes a queue's messages, and `publish` sends to an exchange.
+%% `change` removes a queue's messages, and `publish` sends to an exchange. `cancel` removes an exchange's delayed messages.
 %%
 %% The answer does not depend on whether the object exists, nor on whether somebody else's virtual host does.
 -spec check(right(), binary() | #resource{}, map(), #context{}) -> ok | {refused, binary()}.
@@ -57,11 +57,14 @@ check(Right, Object, Req, #context{user = #user{username = Name} = User}) ->
 may(observe, VHost, #user{tags = Tags} = User, Address) ->
     rabbit_web_dispatch_access_control:is_monitor(Tags) orelse is_read_only(User, VHost) orelse may_enter(User, VHost, Address);
 may(look, #resource{virtual_host = VHost} = Resource, User, Address) ->
-    is_read_only(User, VHost) orelse (is_permitted(User, Resource, read, Address) andalso reads_all_topics(User, Resource));
+    is_read_only(User, VHost) orelse (is_permitted(User, Resource, read, Address) andalso has_all_topics(User, Resource, read));
 may(change, #resource{kind = queue} = Queue, User, Address) ->
     is_permitted(User, Queue, read, Address);
 may(publish, #resource{kind = exchange} = Exchange, User, Address) ->
-    is_permitted(User, Exchange, write, Address).
+    is_permitted(User, Exchange, write, Address);
+may(cancel, #resource{kind = exchange} = Exchange, User, Address) ->
+    lists:all(fun(Permission) -> is_permitted(User, Exchange, Permission, Address) andalso has_all_topics(User, Exchange, Permission) end,
+              [read, write]).
 
 %% The tag counts only for a declared user. A migration copies any tag from a team's own broker, except the `managed:` ones.
 is_read_only(#user{tags = Tags}, VHost) ->
@@ -82,14 +85,15 @@ is_permitted(User, #resource{virtual_host = VHost} = Resource, Permission, Addre
     may_enter(User, VHost, Address)
         andalso passes(fun() -> rabbit_access_control:check_resource_access(User, Resource, Permission, #{}) end).
 
-%% A topic permission lets a user bind only some keys, while a look shows the messages of all.
-reads_all_topics(#user{username = Name}, #resource{kind = exchange, virtual_host = VHost, name = Exchange}) ->
+%% A topic permission lets a user bind or publish only some keys, while a look or a cancellation covers the messages of all.
+has_all_topics(#user{username = Name}, #resource{kind = exchange, virtual_host = VHost, name = Exchange}, Permission) ->
     case rabbit_db_user:get_topic_permissions(Name, VHost, Exchange) of
         undefined -> true;
-        #topic_permission{permission = #permission{read = Pattern}} -> Pattern =:= <<".*">>;
+        #topic_permission{permission = #permission{read = Pattern}} when Permission =:= read -> Pattern =:= <<".*">>;
+        #topic_permission{permission = #permission{write = Pattern}} -> Pattern =:= <<".*">>;
         _Unreadable -> false
     end;
-reads_all_topics(_, _) -> true.
+has_all_topics(_, _, _) -> true.
 
 %% RabbitMQ fails to word its refusal of a name that is not UTF-8.
 passes(Check) ->
@@ -102,6 +106,7 @@ passes(Check) ->
 verb(observe) -> "inspect";
 verb(look) -> "look at the messages of";
 verb(change) -> "remove messages from";
+verb(cancel) -> "cancel the messages of";
 verb(publish) -> "publish to".
 
 described(#resource{kind = exchange, name = <<>>, virtual_host = VHost}) -> ["the default exchange in ", described(VHost)];

@@ -1,7 +1,7 @@
 %% Whether a stored message is one that a request asks for, and what the response says about it.
 -module(inspect_message).
 -include_lib("rabbit_common/include/resource.hrl").
--export([is_wanted/2, describe/5]).
+-export([is_wanted/2, has_own_id/2, key/1, identifiers/1, describe/5]).
 
 %% Bytes: of a body that is shown, of encoded properties in Base64, and of a name.
 -define(BODY, 4096).
@@ -13,6 +13,18 @@
 is_wanted(_, #{id := null}) -> true;
 is_wanted(Msg, #{id := Id}) -> lists:member(canonical(Id), lists:flatmap(fun forms/1, identifiers(Msg))).
 
+%% For requests that remove messages. Many can share a correlation ID, so it counts only where there is no message ID.
+-spec has_own_id(mc:state(), Id :: binary()) -> boolean().
+has_own_id(Msg, Id) ->
+    case identifiers(Msg) of
+        [<<>>, CorrelationId] -> canonical(CorrelationId) =:= canonical(Id);
+        [MessageId, _] -> canonical(MessageId) =:= canonical(Id)
+    end.
+
+%% The same for an ID and for each form in which a request can name it.
+-spec key(Id :: binary()) -> binary().
+key(Id) -> canonical(short(Id)).
+
 %% A long ID is also found as a response shows it.
 forms(Id) when byte_size(Id) > ?NAME -> [Id, short(Id)];
 forms(Id) -> [canonical(Id)].
@@ -23,6 +35,7 @@ canonical(<<_:64, $-, _:32, $-, _:32, $-, _:32, $-, _:96>> = Uuid) -> list_to_bi
 canonical(Id) -> Id.
 
 %% Celery has a task's ID only as the correlation ID.
+-spec identifiers(mc:state()) -> [binary()].
 identifiers(Stored) ->
     try mc:prepare(read, Stored) of
         Msg -> [identifier(fun mc:message_id/1, Msg), identifier(fun mc:correlation_id/1, Msg)]

@@ -152,6 +152,8 @@ read_all([{_, Q, Counted} | Rest], Rows, #look{request = Request} = Look0) ->
 %% Unread is the number of listed messages that are still to come.
 await(_, _, 0, Row, #look{request = #{id := null}} = Look) ->
     {Row, Look};
+await(_, _, 0, #{index := complete} = Row, Look) ->
+    {Row, Look};
 await(_, _, 0, #{read := Read, lost := Lost} = Row, Look) ->
     IsCutOff = Read + Lost =:= inspect_replica:window(),
     {Row#{stopped := case IsCutOff of true -> count; false -> null end}, Look};
@@ -163,12 +165,16 @@ await(Reader, Silence, Unread, Row, Look) ->
 
 hear(Reader, Silence, Unread, #{read := Read, lost := Lost} = Row, #look{deadline = Deadline, bytes = Before} = Look) ->
     receive
+        {ruled_out, Reader, Count} ->
+            await(Reader, Silence, Unread, Row#{read := Read + Count, index => complete}, Look);
         {listed, Reader, Count} ->
             await(Reader, Silence, Count, Row, Look);
         {read, Reader, Count, Bytes, Found} ->
             await(Reader, Silence, Unread - Count, Row#{read := Read + Count}, keep(Found, Look#look{bytes = Before + Bytes}));
         {lost, Reader, Count} ->
             await(Reader, Silence, Unread - Count, Row#{lost := Lost + Count}, Look);
+        {'EXIT', Reader, indexing} ->
+            {Row#{stopped := time, index => incomplete}, Look};
         {'EXIT', Reader, Why} ->
             {Row#{stopped := case Why of unreadable -> unreadable; _ -> unavailable end}, Look}
     after min(Silence, left(Deadline)) ->

@@ -41,7 +41,7 @@ write(Req0, #context{user = User} = Context) ->
     try parse(Body) of
         {VHost, Name, Request} ->
             case queues(VHost, Name, Check) of
-                {ok, Queues, Refused} -> reply((look(Queues, Request#{user => User}))#{refused => Refused}, Req, Context);
+                {ok, Queues, Refused} -> reply((look(Queues, Request#{user => User}, Req))#{refused => Refused}, Req, Context);
                 not_found -> reply(#{error => not_found}, Req, Context);
                 {refused, Why} -> inspect_access:refuse(Why, Req, Context)
             end
@@ -89,9 +89,9 @@ guarded_by(QName) ->
     end.
 
 %% The work goes on if the client disconnects, so a client cannot free its slot early.
-look(Queues, Request) ->
+look(Queues, Request, Req) ->
     Run = fun() ->
-                  try inspect_messages:run(Queues, Request)
+                  try audited(inspect_messages:run(Queues, Request), Request, Req)
                   catch _:Reason:Stack ->
                       logger:warning("Cannot look at messages: ~0p", [message_backup_reader:cause(Reason, Stack)]),
                       #{error => failed}
@@ -99,6 +99,13 @@ look(Queues, Request) ->
           end,
     {_, Ref} = spawn_monitor(fun() -> exit({shutdown, Run()}) end),
     receive {'DOWN', Ref, _, _, {shutdown, Outcome}} -> Outcome end.
+
+audited(#{messages := Messages} = Outcome, #{bodies := true, user := User}, Req) ->
+    ByQueue = maps:groups_from_list(fun(#{vhost := VHost, queue := Name}) -> rabbit_misc:r(VHost, queue, Name) end, Messages),
+    maps:foreach(fun(QName, Shown) -> plugin_audit:record(read, {User, Req}, guarded_by(QName), #{count => length(Shown)}) end, ByQueue),
+    Outcome;
+audited(Outcome, _, _) ->
+    Outcome.
 
 reply(Outcome, Req, Context) ->
     Json = rabbit_json:encode(message_backup_text:escape(Outcome)),

@@ -1,10 +1,12 @@
 %% Counts and reads one quorum queue's messages on a node that has a replica, without delivering any.
 -module(inspect_replica).
--export([summary/3, read/3, window/0]).
+-export([summary/3, read/3, window/0, replica/1]).
 
 %% Milliseconds: for a replica's answer, and between two looks at one that is catching up.
 -define(TIMEOUT, 2000).
 -define(POLL, 5).
+%% Milliseconds to wait for a delay queue's index. The caller gives up on a queue that is silent for a second.
+-define(INDEXING, 800).
 %% The most messages that one search takes from a queue. Listing them occupies the replica for some 10 ms.
 -define(WINDOW, 100000).
 %% Messages in the first read, so that a short queue takes only one. The reader gives up on a read that gets too large.
@@ -58,10 +60,11 @@ caught_up(Q, Confirmed, Deadline) ->
     end.
 
 %% Sends Caller {listed, Pid, Count}, and then for each batch {read, Pid, Count, Bytes, Descriptions} or {lost, Pid, Count}.
-%% Exits with `normal`, `unreadable` or `unavailable`: another reason could contain a message. Caller enforces all limits.
+%% Before those, {ruled_out, Pid, Count} tells how many messages an index has spared it. Exits with `normal`, `indexing`,
+%% `unreadable` or `unavailable`: another reason could contain a message. Caller enforces all limits.
 -spec read(amqqueue:amqqueue(), inspect_messages:request(), Caller :: pid()) -> no_return().
 read(Q, Request, Caller) ->
-    exit(try entries(Q, Request) of
+    exit(try entries(Q, Request, Caller) of
              {ok, Entries} ->
                  Caller ! {listed, self(), lists:sum([byte_size(Some) div 16 || {_, Some} <- Entries])},
                  batches(Entries, ?FIRST_BATCH, undefined, {Q, Request, Caller});
@@ -69,14 +72,30 @@ read(Q, Request, Caller) ->
          catch _:_ -> unreadable
          end).
 
-entries(Q, #{id := null, limit := Limit}) ->
+entries(Q, #{id := null, limit := Limit}, _) ->
     IsDelayQueue = delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q)),
     Most = case IsDelayQueue of true -> ?CANDIDATES; false -> Limit end,
     maybe
         {ok, _, Entries} ?= ask(Q, {first, #{ready => Most, delayed => Most, held => ?UNORDERED, unacknowledged => ?UNORDERED}}),
         {ok, [{State, first(State, Some, Limit, Most)} || {State, Some} <- Entries]}
     end;
-entries(Q, #{skip := Skip}) ->
+entries(Q, #{id := Id, skip := Skip}, Caller) ->
+    HasIndex = Skip =:= 0 andalso delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q)),
+    case HasIndex andalso indexed(Q, Id, Caller) of
+        false -> window(Q, Skip);
+        {error, too_many} -> window(Q, Skip);
+        Answer -> Answer
+    end.
+
+indexed(Q, Id, Caller) ->
+    maybe
+        {ok, Applied, #{counts := Counts}} ?= ask(Q, summary),
+        {ok, Places} ?= inspect_index:find(Q, Id, Applied, clock() + ?INDEXING),
+        Caller ! {ruled_out, self(), max(0, lists:sum(maps:values(Counts)) - length(Places))},
+        {ok, [{State, <<Index:64, Time:64>>} || #{state := State, index := Index, time := Time} <- Places]}
+    end.
+
+window(Q, Skip) ->
     maybe
         {ok, _, Entries} ?= ask(Q, {window, Skip, ?WINDOW}),
         {ok, Entries}
@@ -123,6 +142,7 @@ examine(Q, State, Batch, Messages, Request) ->
 
 ask(Q, Question) -> inspect_state:ask(replica(Q), amqqueue:get_name(Q), Question, ?TIMEOUT).
 
+-spec replica(amqqueue:amqqueue()) -> {atom(), node()}.
 replica(Q) -> {element(1, amqqueue:get_pid(Q)), node()}.
 
 clock() -> erlang:monotonic_time(millisecond).

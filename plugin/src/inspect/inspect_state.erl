@@ -7,7 +7,7 @@
 -export([ask/4]).
 %% For Ra
 -export([answer/4]).
--export_type([state/0, summary/0, entries/0]).
+-export_type([state/0, summary/0, entries/0, place/0]).
 
 %% Positions in #rabbit_fifo{}.
 -define(CONFIG, 2).
@@ -27,12 +27,18 @@
 %% other expires, unless it is 0.
 %% Ready and delayed messages are in the order of their delivery.
 -type entries() :: [{state(), binary()}].
-%% `window` counts through all states. `first` takes so many of each state.
--type question() :: summary | {window, Skip :: non_neg_integer(), Count :: pos_integer()} | {first, #{state() => pos_integer()}}.
+%% Where one message is. `time` is as above, and a delayed message's `position` counts those that are due before it.
+-type place() :: #{index := pos_integer(), state := state(), time := non_neg_integer(), position := non_neg_integer(),
+                   header := term()}.
+%% `window` counts through all states. `first` takes so many of each state. The last two visit every message: `among`
+%% gives the places of these Raft indexes, and `newer` the Raft indexes above one, of 64 bits each and in no order.
+-type question() :: summary | {window, Skip :: non_neg_integer(), Count :: pos_integer()} | {first, #{state() => pos_integer()}}
+                  | {among, #{pos_integer() => true}} | {newer, non_neg_integer()}.
+-type answer() :: summary() | entries() | [place()] | binary().
 
 %% Returns the index that the replica has applied, too.
 -spec ask({atom(), node()}, rabbit_amqqueue:name(), question(), timeout()) ->
-          {ok, non_neg_integer(), summary() | entries()} | {error, unreadable | unavailable}.
+          {ok, non_neg_integer(), answer()} | {error, unreadable | unavailable}.
 ask(Replica, QName, Question, Timeout) ->
     try ra:local_query(Replica, {?MODULE, answer, [QName, Question], [with_context]}, Timeout) of
         {ok, {{Index, _}, {ok, Answer}}, _} -> {ok, Index, Answer};
@@ -43,7 +49,7 @@ ask(Replica, QName, Question, Timeout) ->
 
 %% A queue keeps its state version until all its replicas are on the newer RabbitMQ series.
 -spec answer(rabbit_amqqueue:name(), question(), #{machine_version := non_neg_integer(), _ => _}, tuple()) ->
-          {ok, summary() | entries()} | unreadable.
+          {ok, answer()} | unreadable.
 answer(#resource{} = QName, Question, #{machine_version := Version}, Queue) ->
     try
         %% A replica can belong to another team's queue of the same internal name.
@@ -62,11 +68,33 @@ select(summary, Parts, Queue) ->
     Add = fun({State, Count, _}, Counts) -> Counts#{State := map_get(State, Counts) + Count} end,
     #{counts => lists:foldl(Add, #{unacknowledged => 0, held => 0, delayed => 0, ready => 0}, Parts),
       bytes => element(?READY_BYTES, Queue) + element(?DELIVERED_BYTES, Queue)};
+select({newer, Last}, Parts, _) ->
+    Add = fun(Index, _, _, Indexes) when Index > Last -> <<Indexes/binary, Index:64>>;
+             (_, _, _, Indexes) -> Indexes
+          end,
+    lists:foldl(fun({_, _, Source}, Indexes) -> fold(Add, Indexes, Source) end, <<>>, Parts);
+select({among, Wanted}, Parts, _) ->
+    lists:append([among(Wanted, State, Source) || {State, _, Source} <- Parts]);
 select({window, Skip, Count}, Parts, _) ->
     window(Parts, Skip, Count);
 select({first, Counts}, Parts, _) ->
     [{State, iolist_to_binary([Entries || {_, Entries} <- window([Part || {Its, _, _} = Part <- Parts, Its =:= State], 0, Count)])}
      || State := Count <- Counts].
+
+among(Wanted, State, Source) ->
+    Position = counters:new(1, []), % the loop allocates nothing in the replica's heap
+    Add = fun(Index, Msg, Due, Places) ->
+                  counters:add(Position, 1, 1),
+                  case is_map_key(Index, Wanted) of
+                      true -> [place(State, Msg, Due, counters:get(Position, 1) - 1) | Places];
+                      false -> Places
+                  end
+          end,
+    lists:reverse(fold(Add, [], Source)).
+
+place(State, Msg, Due, Position) ->
+    <<Index:64, Time:64>> = case Due of none -> entry(Msg); _ -> entry(Msg, Due) end,
+    #{index => Index, state => State, time => Time, position => Position, header => case Msg of [_ | Header] -> Header; _ -> none end}.
 
 window([{_, Size, _} | Parts], Skip, Count) when Skip >= Size ->
     window(Parts, Skip - Size, Count);
@@ -106,6 +134,21 @@ entries({line, {Size, Rear, Front}, Unwrap}, Skip, Count) ->
            end,
     << <<(entry(Unwrap(Item)))/binary>> || Items <- [Early, Late], Item <- Items >>.
 
+%% Calls Fun(RaftIndex, Msg, Due, Acc) for each message. Only delayed ones have a due time, and come in their order.
+fold(Fun, Acc, {tree, {_Size, Root}}) ->
+    fold_tree(Fun, Acc, Root);
+fold(Fun, Acc, {map, Map, Unwrap}) ->
+    maps:fold(fun(_, Item, Before) -> visit(Fun, Unwrap(Item), none, Before) end, Acc, Map);
+fold(Fun, Acc, {line, {_, Rear, Front}, Unwrap}) ->
+    Visit = fun(Item, Before) -> visit(Fun, Unwrap(Item), none, Before) end,
+    lists:foldl(Visit, lists:foldl(Visit, Acc, Front), Rear).
+
+%% The nodes as gb_trees documents them. Its iterator would leave garbage in the replica's heap for each message.
+fold_tree(_, Acc, nil) -> Acc;
+fold_tree(Fun, Acc, {[Due | _], Msg, Smaller, Larger}) -> fold_tree(Fun, visit(Fun, Msg, Due, fold_tree(Fun, Acc, Smaller)), Larger).
+
+visit(Fun, Msg, Due, Acc) -> Fun(index(Msg), Msg, Due, Acc).
+
 reversed(_, 0, Items) -> Items;
 reversed([Item | Rest], Count, Items) -> reversed(Rest, Count - 1, [Item | Items]).
 
@@ -122,5 +165,7 @@ entry([_Index | [_Size | Expiry]] = Msg) -> entry(Msg, Expiry);
 entry([_Index | #{expiry := Expiry}] = Msg) -> entry(Msg, Expiry);
 entry(Msg) -> entry(Msg, 0).
 
-entry([Index | _Header], Time) -> <<Index:64, Time:64>>;
-entry(Packed, Time) -> <<(Packed band (1 bsl ?INDEX_BITS - 1)):64, Time:64>>.
+entry(Msg, Time) -> <<(index(Msg)):64, Time:64>>.
+
+index([Index | _Header]) -> Index;
+index(Packed) -> Packed band (1 bsl ?INDEX_BITS - 1).

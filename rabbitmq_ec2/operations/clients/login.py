@@ -38,7 +38,9 @@ class Login:
         """RabbitMQ's own API."""
         return Broker(self.request)
 
-    def ask(self, path: str, body: Mapping[str, Any], timeout: float = 10) -> dict[str, Any]:
+    def ask(
+        self, path: str, body: Mapping[str, Any], timeout: float = 10, statuses: tuple[int, ...] = (200,)
+    ) -> dict[str, Any]:
         """The plugin's answer to `POST /api/<path>`, which is sent once. Raises OperationError for anything else."""
         try:
             answer = self.request("POST", f"/api/{path}", body=body, timeout=timeout)
@@ -46,7 +48,7 @@ class Login:
             remedy = "Check that access.management allows this machine's address, and run the command again."
             raise OperationError(str(error), remedy, ExitCode.NOT_DEPLOYED) from error
 
-        if answer.status == 200 and isinstance(answer.body, dict):
+        if answer.status in statuses and isinstance(answer.body, dict):
             return answer.body
         raise self._failure(path, answer)
 

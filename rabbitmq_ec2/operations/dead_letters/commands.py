@@ -1,6 +1,7 @@
 """`rabbitmq-ec2 dead-letters ...`"""
 
 import logging
+from dataclasses import replace
 from enum import StrEnum
 from functools import partial
 from typing import Annotated, Any
@@ -18,6 +19,7 @@ from rabbitmq_ec2.operations.clients.login import ADMINISTRATOR, Login, User, lo
 from rabbitmq_ec2.operations.dead_letters.own_retries import retry_warnings
 from rabbitmq_ec2.operations.dead_letters.sweeps import Request, sweep
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.message_ids import meanings, require_usable
 
 logging.getLogger("pika").setLevel(logging.CRITICAL)  # every error is reported once, in words
 
@@ -37,6 +39,10 @@ dead_letter_commands = typer.Typer(no_args_is_help=True, help="List, inspect, re
 Vhost = Annotated[str, typer.Argument(help="A virtual host, such as /")]
 FromQueue = Annotated[str, typer.Option("--queue", help="Only messages from this queue.")]
 DiedOf = Annotated[Reason | None, typer.Option("--reason", help="Only messages dead-lettered for this reason.")]
+WithId = Annotated[
+    str | None,
+    typer.Option("--id", metavar="ID", help="Only messages with this message ID, or without one, correlation ID."),
+]
 Limit = Annotated[int | None, typer.Option(min=1, help="Maximum number of messages, oldest first.")]
 Force = Annotated[
     bool, typer.Option("--force", help="Also replay messages that can expire, and Symfony Messenger's retries.")
@@ -101,9 +107,10 @@ def show_(
     unroutable: Unroutable = False,
     user: User = None,
     as_json: Json = False,
+    identifier: WithId = None,
 ) -> None:
     """Show each message's source queue, reason, headers and payload preview, without removing it."""
-    request = Request(vhost, _place(unroutable), Act.LOOK, queue, reason or "", limit)
+    request = Request(vhost, _place(unroutable), Act.LOOK, queue, reason or "", limit, ids=_ids(identifier))
     outcome = _swept(log_in(env, user), request)
     lines = [f"{outcome.waiting} waiting"]
     for letter in outcome.done:
@@ -127,9 +134,11 @@ def replay(
     user: User = None,
     as_json: Json = False,
     force: Force = False,
+    identifier: WithId = None,
 ) -> None:
     """Return messages to their source queues, as far as these can take them. An interruption can cause duplicates."""
     request = Request(vhost, _place(unroutable), Act.REPLAY, queue, reason or "", limit, apply=yes, force=force)
+    request = replace(request, ids=_ids(identifier))
     _act(log_in(env, user), request, as_json=as_json)
 
 
@@ -146,10 +155,17 @@ def purge(
     user: User = None,
     as_json: Json = False,
     expect: Expect = "",
+    identifier: WithId = None,
 ) -> None:
     """Permanently delete the messages that a dry run has shown."""
     request = Request(vhost, _place(unroutable), Act.DELETE, queue, reason or "", limit, apply=yes, expect=expect)
+    request = replace(request, ids=_ids(identifier))
     _act(log_in(env, user), request, as_json=as_json)
+
+
+def _ids(identifier: str | None) -> tuple[str, ...]:
+    require_usable("Pass the ID as `messages` shows it.", identifier)
+    return tuple(meanings(identifier)) if identifier else ()
 
 
 def _place(unroutable: bool) -> str:
@@ -171,7 +187,7 @@ def _act(login: Login, request: Request, *, as_json: bool) -> None:
         progress_to(as_json)(f"note: {note}")
     if not request.apply:
         progress_to(as_json)(_how_to_apply(request, outcome))
-    elif outcome.left and outcome.counts.total() != request.limit:
+    elif (outcome.left and outcome.counts.total() != request.limit) or (request.ids and not outcome.counts):
         raise typer.Exit(ExitCode.NOT_READY)
 
 

@@ -56,6 +56,8 @@ class Request:
     apply: bool = False
     force: bool = False
     expect: str = ""
+    ids: tuple[str, ...] = ()
+    """Selects the letters with any of these IDs, in the plugin's form."""
 
 
 def sweep(broker: Broker, parameters: Callable[[], Any], request: Request) -> Outcome:
@@ -92,6 +94,13 @@ def _in_plugin(broker: Broker, request: Request) -> Outcome | None:
     try:
         answer = _replay_without_retries(broker, request) if may_select_retries else _ask(broker, request)
     except _UnsupportedError:
+        if request.ids:
+            raise OperationError(
+                f"The node that answered cannot select by ID in {request.queue} of virtual host {request.vhost}.",
+                "During an upgrade, run the command again. Otherwise it takes a quorum queue of this name, RabbitMQ "
+                "4.3 and the plugin's backup part, or the library's command "
+                "(docs/dead-letters.md#the-librarys-command).",
+            ) from None
         return None
     return _outcome(answer, request)
 
@@ -105,7 +114,7 @@ def _replay_without_retries(broker: Broker, request: Request) -> Answer:
     previews = plan["previews"]
     if any(group["reason"] == REJECTED for group in plan["fates"]):
         look = replace(request, act=Act.LOOK, apply=False, reason=REJECTED, limit=min(request.limit or WINDOW, WINDOW))
-        previews = previews + _ask(broker, look)["previews"]
+        previews = previews + _ask(broker, replace(look, ids=()))["previews"]
     if not retried_queues(map(letter_of, previews)):
         return _ask(broker, request) if request.apply else plan
 
@@ -118,7 +127,7 @@ def _replay_without_retries(broker: Broker, request: Request) -> Answer:
 
 def _ask(broker: Broker, request: Request, **changes: Any) -> Answer:
     body = vars(request) | {"act": request.act.value} | changes
-    answer = broker.post_if_offered("dead-letters", body, SILENCE_SECONDS)
+    answer = broker.post_if_offered("dead-letters/by-id" if request.ids else "dead-letters", body, SILENCE_SECONDS)
     place = f"{request.queue} in virtual host {request.vhost}"
 
     match answer:

@@ -64,6 +64,8 @@ class Queue:
     """False if no majority confirmed that the replica is up to date."""
     stopped: str | None = None
     """Why the rest was not read: a key of `STOPPED` in screen.py."""
+    indexing: bool = False
+    """Whether the broker is still reading a delayed exchange's IDs, so that a later search can cover them all."""
 
     @property
     def total(self) -> int:
@@ -86,6 +88,10 @@ class Answer:
     def is_complete(self) -> bool:
         return not self.refused and all(queue.is_complete for queue in self.queues)
 
+    @property
+    def awaits_index(self) -> bool:
+        return not self.messages and any(queue.indexing for queue in self.queues)
+
 
 def answer_of(document: dict[str, Any], *, bodies: bool) -> Answer:
     """Takes the response to `POST /api/messages`."""
@@ -97,7 +103,9 @@ def _queue(item: dict[str, Any]) -> Queue:
     counts = item["counts"]
     if counts and item["name"].startswith(DELAYED):  # its only consumer is the exchange's worker
         counts = dict.fromkeys(counts, 0) | {"delayed": sum(counts.values())}
-    return Queue(item["vhost"], item["name"], counts, item["read"], item["lost"], item["current"], item["stopped"])
+
+    progress = {name: item[name] for name in ("read", "lost", "current", "stopped")}
+    return Queue(item["vhost"], item["name"], counts, **progress, indexing=item.get("index") == "incomplete")
 
 
 def _message(item: dict[str, Any], *, bodies: bool) -> Message:

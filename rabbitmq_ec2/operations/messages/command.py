@@ -1,5 +1,7 @@
 """`rabbitmq-ec2 messages`"""
 
+import time
+from collections.abc import Callable
 from dataclasses import asdict
 from datetime import datetime
 from typing import Annotated, Any
@@ -7,18 +9,15 @@ from typing import Annotated, Any
 import typer
 
 from rabbitmq_ec2.cluster.limits import DELAYED
-from rabbitmq_ec2.operations.cli import Env, Json, reported, show
+from rabbitmq_ec2.operations.cli import Env, Json, progress_to, reported, show
 from rabbitmq_ec2.operations.clients.login import Login, User, log_in
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+from rabbitmq_ec2.operations.message_ids import INDEXING_SECONDS, RAW_BYTES, meanings, require_usable
 from rabbitmq_ec2.operations.messages import screen
 from rabbitmq_ec2.operations.messages.answer import Answer, answer_of
-from rabbitmq_ec2.operations.messages.identifiers import RAW_BYTES, meanings
 
 MOST = 100
 """Messages of each state in one response, which the broker builds in memory."""
-
-LONGEST_ID = 1020
-"""Characters, as for 255 escaped bytes. The broker limits the size of a request."""
 
 
 @reported
@@ -52,7 +51,7 @@ def messages(
 
     names = {key: text and text.translate(RAW_BYTES) for key, text in {"vhost": vhost, "queue": name}.items()}
     request = names | {"id": None, "limit": limit, "skip": skip, "bodies": bodies}
-    answer = _search(login, request, identifier) if identifier else _ask(login, request)
+    answer = _search(login, request, identifier, progress_to(as_json)) if identifier else _ask(login, request)
     lines = screen.search(answer, identifier, skip) if identifier else screen.listing(answer)
 
     is_complete = answer.is_complete and not skip
@@ -65,31 +64,41 @@ def messages(
 
 
 def _require_valid(vhost: str | None, queue: str | None, exchange: str | None, wanted: str | None, skip: int) -> None:
-    """An empty value, as of an unset shell variable, must not widen the request."""
-    values = [value for value in (vhost, queue, exchange, wanted) if value is not None]
+    remedy = "Pass --queue or --exchange to see what is waiting, or --id to find a message."
+    require_usable(remedy, vhost, queue, exchange, wanted)
+
     problems = {
-        "A name or the ID is empty.": "" in values,
-        "A name or the ID is too long.": any(len(value) > LONGEST_ID for value in values),
         "Nothing was selected.": not (queue or exchange or wanted),
         "--queue and --exchange exclude each other.": queue and exchange,
         "--skip needs --id, and --queue or --exchange.": skip and not (wanted and (queue or exchange)),
     }
     for problem, applies in problems.items():
         if applies:
-            remedy = "Pass --queue or --exchange to see what is waiting, or --id to find a message."
             raise OperationError(problem, remedy, ExitCode.BAD_INPUT)
 
 
-def _search(login: Login, request: dict[str, Any], identifier: str) -> Answer:
+def _search(login: Login, request: dict[str, Any], identifier: str, say: Callable[[str], None]) -> Answer:
     """The first answer with a match, or else the one that has covered least."""
     answers = []
     for meaning in meanings(identifier):
-        answer = _ask(login, request | {"id": meaning})
+        answer = _ask_until_indexed(login, request | {"id": meaning}, say)
         if answer.messages:
             return answer
         answers.append(answer)
 
     return min(answers, key=lambda answer: (answer.is_complete, sum(queue.read for queue in answer.queues)))
+
+
+def _ask_until_indexed(login: Login, request: dict[str, Any], say: Callable[[str], None]) -> Answer:
+    deadline = time.monotonic() + INDEXING_SECONDS
+    answer = _ask(login, request)
+    if answer.awaits_index:
+        say("waiting for the broker to read the IDs of a delayed exchange's messages")
+
+    while answer.awaits_index and time.monotonic() < deadline:
+        time.sleep(1)
+        answer = _ask(login, request)
+    return answer
 
 
 def _ask(login: Login, request: dict[str, Any]) -> Answer:

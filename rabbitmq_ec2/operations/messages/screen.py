@@ -6,8 +6,8 @@ from collections import defaultdict
 from messaging.dead_letter import block, origin, route
 from messaging.terminal import printable
 from rabbitmq_ec2.cluster.limits import DELAYED
+from rabbitmq_ec2.operations.message_ids import printed
 from rabbitmq_ec2.operations.messages.answer import Answer, Message, Queue
-from rabbitmq_ec2.operations.messages.identifiers import printed
 
 STOPPED = {
     "time": "the time limit was reached",

@@ -16,7 +16,7 @@ from rabbitmq_ec2.cli import app
 from rabbitmq_ec2.cluster.declarations import read_only_tag
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, HOLDING_QUEUES, UNROUTABLE
 from rabbitmq_ec2.operations.dead_letters import commands as dead_letters
-from rabbitmq_ec2.operations.messages import command
+from rabbitmq_ec2.operations.messages import cancel, command
 from tests.lab.dead_letters.test_held_dead_letters import declare_blocked
 from tests.lab.queues.combinations.letter_tools import await_ready, drained, ids, make_letters, ready
 from tests.lab.queues.test_queue_semantics import eventually
@@ -74,7 +74,7 @@ class Team:
         """As the team's user, unless `user` names another."""
         name = None if user == "guest" else user or self.name
         with pytest.MonkeyPatch.context() as patch:
-            for module in (command, dead_letters):
+            for module in (cancel, command, dead_letters):
                 patch.setattr(module, "log_in", lambda *_: login_at(self.brokers, name, self.name))
             return CliRunner().invoke(app, arguments, catch_exceptions=False)
 

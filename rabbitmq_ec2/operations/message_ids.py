@@ -5,6 +5,14 @@ The plugin carries a byte that is not UTF-8 as the character U+10FF00 plus that 
 
 import re
 
+from rabbitmq_ec2.operations.errors import ExitCode, OperationError
+
+LONGEST_ID = 1020
+"""Characters, as for 255 escaped bytes. The broker limits the size of a request."""
+
+INDEXING_SECONDS = 600
+"""How long a command waits for the index of a delayed exchange's IDs. The broker reads 19 GB in that time at most."""
+
 _PLUGIN_BYTES = 0x10FF00
 _HIGH_BYTES = range(0x80, 0x100)
 
@@ -12,6 +20,14 @@ RAW_BYTES = {0xDC00 + byte: _PLUGIN_BYTES + byte for byte in _HIGH_BYTES}
 """From Python's form of an argument's byte that is not UTF-8 to the plugin's."""
 
 _ESCAPE = re.compile(r"\\x([0-9a-f]{2})")
+
+
+def require_usable(remedy: str, *arguments: str | None) -> None:
+    """Takes names and IDs. An empty one, as of an unset shell variable, must not widen a request."""
+    if "" in arguments:
+        raise OperationError("A name or the ID is empty.", remedy, ExitCode.BAD_INPUT)
+    if any(len(argument or "") > LONGEST_ID for argument in arguments):
+        raise OperationError("A name or the ID is too long.", remedy, ExitCode.BAD_INPUT)
 
 
 def printed(identifier: str) -> str:
