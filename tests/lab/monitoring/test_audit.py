@@ -5,6 +5,7 @@ import uuid
 from base64 import b64encode
 from functools import partial
 
+import pika
 import pytest
 import requests
 from pika.exceptions import ChannelClosedByBroker
@@ -151,6 +152,30 @@ def test_a_get_over_http_is_a_look_at_bodies(brokers, team, channel, trail):
     assert [answer.count(SECRET) for answer in answers] == [2, 0]
     who = f'user="{team}" address="127.0.0.1" via=http ackmode=ack_requeue_false'
     assert trail.lines() == [f'action=read kind=queue name="orders" vhost="{team}" count=2 {who}']
+
+
+def test_the_requests_of_the_commands_name_a_login_without_tags(brokers, team, channel):
+    brokers.api("PUT", f"users/{team}", {"password": team, "tags": ""})
+    fill(channel, "orders", 2)
+    channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "direct"})
+    channel.queue_bind("orders", "later", "due")
+    channel.basic_publish(
+        "later", "due", SECRET, pika.BasicProperties(message_id="retry", headers={"x-delay": 600_000})
+    )
+    look = {"vhost": team, "queue": "orders", "id": None, "limit": 5, "skip": 0}
+    trail = Trail(brokers)
+
+    for bodies in (False, True):
+        http(brokers, team, "POST", "messages", look | {"bodies": bodies})
+    http(brokers, team, "POST", "delayed-messages/cancel", {"vhost": team, "exchange": "later", "id": "retry"})
+
+    who = f'user="{team}" address="127.0.0.1" via=http'
+    lines = []
+    eventually(lambda: lines.extend(trail.lines()) or len(lines) > 1)
+    assert lines == [
+        f'action=read kind=queue name="orders" vhost="{team}" count=2 {who}',
+        f'action=cancel kind=exchange name="later" vhost="{team}" count=1 {who} id="retry"',
+    ]
 
 
 def test_a_backup_and_a_restore_are_recorded_with_their_counts(brokers, monkeypatch):
