@@ -14,6 +14,7 @@ from tests.lab.deployed import PROJECT
 from tests.lab.monitoring.test_messages import Team
 from tests.lab.queues.combinations.letter_tools import await_ready, drained, ids, make_letters
 from tests.lab.queues.test_queue_semantics import eventually
+from tests.lab.support.audit_trail import Trail
 from tests.lab.support.brokers import API, broker_image, broker_version, plain_brokers
 
 pytestmark = pytest.mark.lab
@@ -42,28 +43,10 @@ lists:sum([map_get(acquired_count, Header) || [_ | Header] <- gb_trees:values(el
 """
 """How often the queue has delivered its waiting messages."""
 
-WATCH_AUDIT = """
-Watcher = spawn(timer, sleep, [infinity]),
-Session = trace:session_create(audit, Watcher, []),
-persistent_term:put(audit_watcher, {Watcher, Session}),
-{module, _} = code:ensure_loaded(plugin_audit),
-1 = trace:function(Session, {plugin_audit, record, 4}, true, []),
-trace:process(Session, all, true, [call]).
-"""
-
-AUDITED = """
-{messages, Calls} = process_info(element(1, persistent_term:get(audit_watcher)), messages),
-Entries = [[Action, element(2, User), Count]
-           || {trace, _, call, {_, _, [Action, {User, _}, {resource, Its, _, _}, #{count := Count}]}} <- Calls,
-              Its =:= VHost],
-binary_to_list(binary:encode_hex(iolist_to_binary(json:encode(Entries)))).
-"""
-
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     with plain_brokers(broker_image(), tmp_path_factory.mktemp("cancel"), 1, cluster=28) as brokers:
-        brokers.evaluate(WATCH_AUDIT)
         yield brokers
 
 
@@ -88,13 +71,16 @@ def waiting(team):
     return sorted(name for name, _ in team.states("--exchange", EXCHANGE, "--limit", "100"))
 
 
-def audited(team):
-    """The action, user and count of each entry that the team's requests have handed to the audit trail."""
-    encoded = team.brokers.evaluate(f'VHost = <<"{team.name}">>,' + AUDITED)
-    return [tuple(entry) for entry in json.loads(bytes.fromhex(json.loads(encoded)))]
+@pytest.fixture
+def trail(team, channel):
+    return Trail(team.brokers)
 
 
-def test_only_the_canceled_messages_are_not_delivered(team, channel, later):
+def audited(trail):
+    return [(action, user, int(count)) for action, user, count in trail.read("action", "user", "count") if count]
+
+
+def test_only_the_canceled_messages_are_not_delivered(team, channel, later, trail):
     channel.exchange_declare("front", "fanout", durable=True)
     channel.exchange_bind(EXCHANGE, "front")
     start = time.time()
@@ -126,7 +112,7 @@ def test_only_the_canceled_messages_are_not_delivered(team, channel, later):
     ]
     assert {header for one in delivered for header in one.headers} <= {"x-delay", "x-delivery-count"}
     assert later.cancel("imminent", team.name) == "not_found"
-    assert audited(team) == [("cancel", team.name, 2), ("cancel", team.name, 1)]
+    assert audited(trail) == [("cancel", team.name, 2), ("cancel", team.name, 1)]
 
 
 def test_a_correlation_id_counts_only_without_a_message_id(team, channel, later):
@@ -171,7 +157,7 @@ def test_a_wrong_request_cancels_nothing_and_is_not_called_not_found(team, chann
     assert waiting(team) == ["", "retry"]
 
 
-def test_the_command_does_a_dry_run_first_and_takes_an_id_as_it_is_printed(team, channel):
+def test_the_command_does_a_dry_run_first_and_takes_an_id_as_it_is_printed(team, channel, trail):
     schedule(channel, b"\xff\x00")
     cancel = ("cancel", "--exchange", EXCHANGE, "--id", r"\xff\x00")
 
@@ -183,7 +169,7 @@ def test_the_command_does_a_dry_run_first_and_takes_an_id_as_it_is_printed(team,
     assert dry_run.stdout.startswith("would be canceled: 1 message\n")
     assert applied.stdout == "canceled: 1 message\n"
     assert repeated.stdout.startswith("not found: ")
-    assert audited(team) == [("cancel", team.name, 1)]
+    assert audited(trail) == [("cancel", team.name, 1)]
 
 
 def test_the_manuals_request_cancels_a_message(team, channel):
@@ -270,6 +256,7 @@ def test_a_replaced_worker_does_not_deliver_what_was_canceled_since(team, channe
 def test_dead_letters_are_shown_replayed_and_purged_by_their_id(team, channel):
     make_letters(channel, "jobs", ["a", "b", "c", "d"])
     channel.queue_declare("jobs", durable=True)
+    trail = Trail(team.brokers)
 
     def run(command, *options):
         return team.run("dead-letters", command, team.name, *options)
@@ -284,7 +271,7 @@ def test_dead_letters_are_shown_replayed_and_purged_by_their_id(team, channel):
     team.look("--queue", DEAD_LETTER, "--bodies", user=team.viewer)
 
     assert (ids(drained(channel, "jobs")), ids(drained(channel, DEAD_LETTER))) == (["b"], ["a", "d"])
-    lines = audited(team)
+    lines = audited(trail)
     assert (lines[0], lines[-1]) == (("read", team.name, 1), ("read", team.viewer, 2))
     assert [line for line in lines if line[1] == team.viewer] == lines[-1:]
     assert [line for line in lines if line[0] != "read"] == [("replay", team.name, 1), ("purge", team.name, 1)]
