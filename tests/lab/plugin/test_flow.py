@@ -256,7 +256,9 @@ def test_publishers_of_large_messages_store_at_most_twice_the_budget(team):
             for one in start(150):
                 one.result()
 
-        assert 256 <= settled(lambda: depth(channel, "flooded")) <= 512
+            eventually(lambda: depth(channel, "flooded") >= 256)
+            assert settled(lambda: depth(channel, "flooded")) <= 512
+
         channel.queue_delete("flooded")
 
     eventually(lambda: team.broker.evaluate('vhost_budget:is_over(<<"budgeted">>).') == "false")
