@@ -18,6 +18,7 @@ features() ->
      {[quorum_failover], "Queues take longer to elect a leader after a node is lost."},
      {[quorum_recovery], "A starting broker recovers its queues one at a time."},
      {[quorum_repair], "An incomplete queue or a replica that kept crashing waits until its broker restarts."},
+     {[safeguard_checkouts, safeguard_deliveries, safeguard_outlets], "A slow consumer of large messages can cause a memory alarm."},
      {[safeguard_dead_letters, safeguard_workers], "Crashing dead-letter workers can stop dead-lettering for all teams."},
      {[safeguard_fields], "A message that another protocol cannot express closes that protocol's consumers."},
      {[safeguard_flow, safeguard_flow_amqp091, safeguard_flow_amqp10, safeguard_flow_direct, safeguard_flow_queues,

@@ -13,11 +13,11 @@ handle_ra_event(Handle, QName, From, Event, State) ->
         {true, _} ->
             {ok, State, []};
         {false, {?MODULE, deleted}} ->
-            {eol, Actions} = Handle(QName, From, {machine, eol}, State),
+            {eol, Actions} = safeguard_deliveries:handle_ra_event(Handle, QName, From, {machine, eol}, State),
             Unconfirmed = lists:sort([Id || _ := {Id, _} <- field(state, pending, State), Id =/= undefined]),
             {eol, [{rejected, QName, down, Unconfirmed} || Unconfirmed =/= []] ++ Actions};
         {false, _} ->
-            Handle(QName, From, Event, State)
+            safeguard_deliveries:handle_ra_event(Handle, QName, From, Event, State) % a function has only one guard
     end.
 
 is_from_other_queue({Name, _}, State) when is_atom(Name) -> not lists:member(name(State), [Name, unknown]);

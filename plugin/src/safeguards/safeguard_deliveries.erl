@@ -1,0 +1,338 @@
+%% Bounds the bytes that are on their way from a quorum queue to one consumer's socket.
+%%
+%% The queue assigns a whole prefetch at once, and RabbitMQ reads all of it into memory, however slow the client is. Here a
+%% delivery waits, without its bodies, while the consumer's window is full. The window opens when the socket takes data,
+%% so it never depends on the client's acknowledgments. Only a shovel, which has no socket here, opens it by settling.
+%%
+%% All of this happens in the consumer's channel, session or connection, which never waits for the socket. For the queue,
+%% a waiting message is delivered, and its consumer timeout runs, as it does in stock RabbitMQ.
+-module(safeguard_deliveries).
+-export([is_active/0, start_counting/0, handle_ra_event/5, cancel/4, settle/6]).
+
+%% Bytes in a full window, which the last delivery may exceed. That is several times a socket's buffer, so it stays busy.
+-define(WINDOW, (8 bsl 20)).
+%% Bytes between two checks of the socket. At most WINDOW, so that a full window always has a check under way.
+-define(CHECK, (2 bsl 20)).
+%% Bytes in a shovel's window. A full destination lets it move by that much in 20 s (safeguard_shovels), which must pass a
+%% default prefetch of 1,000 messages of 16 MiB within the default consumer timeout of 30 minutes.
+-define(SHOVEL_WINDOW, (256 bsl 20)).
+%% Bytes of a message that a prefetch bounds well enough: an unlimited one, of 2,000, fills one window.
+-define(TINY, (4 bsl 10)).
+%% Bytes up to which a waiting message keeps its body. An unlimited prefetch of those takes 32 MiB.
+-define(SMALL, (16 bsl 10)).
+%% Milliseconds until a queue that did not answer is asked again.
+-define(RETRY, 250).
+
+-type state() :: tuple().
+-type id() :: non_neg_integer().
+-type waiting() :: {delivery, From :: term(), [id()], Bytes :: non_neg_integer(), Content :: tuple() | none}
+                 | {event, From :: term(), tuple()}.
+
+-record(window, {ref :: reference(),
+                 queue :: tuple(),
+                 tag :: binary(),
+                 %% Bytes since the consumer's start.
+                 sent = 0 :: non_neg_integer(),
+                 checked = 0 :: non_neg_integer(),
+                 passed = 0 :: non_neg_integer(),
+                 %% Only for a shovel: the bytes of each message.
+                 unsettled = #{} :: #{id() => non_neg_integer()},
+                 waiting = queue:new() :: queue:queue(waiting()),
+                 is_retrying = false :: boolean(),
+                 %% RabbitMQ's record of a canceled consumer, and the reply that follows its last delivery.
+                 canceled = false :: false | {tuple(), tuple()}}).
+
+%% No delivery may wait unless its consumer's cancellation is guarded too.
+-spec is_active() -> boolean().
+is_active() -> [] =:= [Name || #{name := <<"rabbit_quorum_queue:cancel/3", _/binary>> = Name} <- plugin_optional:left_out()].
+
+%% A process has no windows, and so almost no cost, until it gets a larger message or a consumer that no prefetch bounds.
+-spec start_counting() -> ok.
+start_counting() ->
+    put(?MODULE, counts),
+    ok.
+
+%% Part of the guard in safeguard_client_state.
+-spec handle_ra_event(fun(), tuple(), term(), term(), state()) -> tuple().
+handle_ra_event(Handle, QName, From, Event, State) ->
+    case get(?MODULE) of
+        counts ->
+            event(Handle, QName, From, Event, State);
+        undefined ->
+            case safeguard_checkouts:outlet() =/= none andalso is_large(Event) of
+                true ->
+                    start_counting(),
+                    event(Handle, QName, From, Event, State);
+                false ->
+                    Handle(QName, From, Event, State)
+            end
+    end.
+
+is_large({machine, Delivery}) when element(1, Delivery) =:= delivery, is_list(element(tuple_size(Delivery), Delivery)) ->
+    Messages = element(tuple_size(Delivery), Delivery),
+    bytes(Delivery, Messages, 0) > ?TINY * length(Messages);
+is_large(_) ->
+    false.
+
+%% ---- Guards of rabbit_quorum_queue ----
+
+%% A client of AMQP 0-9-1 gets its waiting messages before basic.cancel-ok, so that a later requeue keeps their order.
+%% Nobody else would take them, so they go back to the queue.
+-spec cancel(fun(), tuple(), map(), state()) -> tuple().
+cancel(Cancel, Q, #{consumer_tag := Tag} = Spec, Before) ->
+    case {safeguard_checkouts:outlet(), waiting_window(Tag, Before), Spec} of
+        {_, none, _} ->
+            then(Cancel(Q, Spec, Before), fun(State) -> forget(Tag, State) end);
+        {{channel, _}, Window, #{ok_msg := Reply}} when Reply =/= undefined ->
+            Canceled = Window#window{canceled = {map_get(Tag, safeguard_checkouts:consumers(Before)), Reply}},
+            then(Cancel(Q, Spec#{ok_msg := undefined}, Before), fun(State) -> store(Canceled, forget(Tag, State)) end);
+        {_, _, #{reason := remove}} -> % the queue takes everything back
+            then(Cancel(Q, Spec, Before), fun(State) -> forget(Tag, State) end);
+        {_, Window, _} ->
+            then(Cancel(Q, Spec, Before), fun(State) -> give_back(Window, forget(Tag, State)) end)
+    end;
+cancel(Cancel, Q, Spec, State) ->
+    Cancel(Q, Spec, State).
+
+-spec settle(fun(), tuple(), term(), term(), [id()], state()) -> tuple().
+settle(Settle, QName, Outcome, Tag, Ids, State) ->
+    case get(?MODULE) =:= counts andalso safeguard_checkouts:outlet() =:= shovel andalso find(Tag, State) of
+        #window{passed = Passed, unsettled = Unsettled} = Window ->
+            Bytes = lists:sum(maps:values(maps:with(Ids, Unsettled))),
+            Opened = Window#window{passed = Passed + Bytes, unsettled = maps:without(Ids, Unsettled)},
+            case is_waiting(Window) of
+                true -> notify(self(), message(Window, {passed, 0}));
+                false -> ok
+            end,
+            Settle(QName, Outcome, Tag, Ids, store(Opened, State));
+        _ ->
+            Settle(QName, Outcome, Tag, Ids, State)
+    end.
+
+then({ok, State}, Change) -> {ok, Change(State)};
+then(Error, _) -> Error.
+
+%% ---- Events ----
+
+event(Handle, QName, From, {machine, {delivery, _, [_ | _]} = Delivery}, State) ->
+    delivery(Handle, QName, From, Delivery, State);
+event(Handle, QName, From, {machine, {delivery, _, _Plan, [_ | _]} = Delivery}, State) ->
+    delivery(Handle, QName, From, Delivery, State);
+%% A session takes a credit reply to mean that it has all earlier deliveries.
+event(Handle, QName, From, {machine, Reply} = Event, State) when element(1, Reply) =:= credit_reply ->
+    case waiting_window(element(2, Reply), State) of
+        none -> Handle(QName, From, Event, State);
+        Window -> {ok, store(line_up({event, From, Reply}, Window), State), []}
+    end;
+event(Handle, _, ?MODULE, {Tag, Ref, Step}, State) ->
+    case {find(Tag, State), find(Ref, State)} of
+        {#window{ref = Ref} = Window, _} -> step(Handle, Step, Window, State);
+        {_, #window{} = Canceled} -> step(Handle, Step, Canceled, State);
+        _ -> {ok, State, []}
+    end;
+event(Handle, QName, From, {machine, eol} = Deleted, State) ->
+    lists:foreach(fun reply/1, [Window || {?MODULE, _} := Window <- safeguard_checkouts:consumers(State)]),
+    Handle(QName, From, Deleted, State);
+event(Handle, QName, From, Event, State) ->
+    Handle(QName, From, Event, State).
+
+delivery(Handle, QName, From, Delivery, State) ->
+    Tag = element(2, Delivery),
+
+    case safeguard_checkouts:consumers(State) of
+        #{{?MODULE, Tag} := Window} -> send_or_wait(Handle, From, Delivery, Window, State);
+        #{Tag := _} -> send_or_wait(Handle, From, Delivery, #window{ref = make_ref(), queue = QName, tag = Tag}, State);
+        _ -> Handle(QName, From, {machine, Delivery}, State)
+    end.
+
+send_or_wait(Handle, From, Delivery, #window{queue = QName} = Window, State) ->
+    Messages = element(tuple_size(Delivery), Delivery),
+    Bytes = bytes(Delivery, Messages, 0),
+
+    case is_full(Window) orelse is_waiting(Window) of
+        true ->
+            Waiting = {delivery, From, [Id || {Id, _} <- Messages], Bytes, content(Delivery, Bytes div length(Messages))},
+            {ok, store(line_up(Waiting, Window), State), []};
+        false ->
+            case Handle(QName, From, {machine, Delivery}, State) of
+                {ok, Next, Actions} -> {ok, store(count(Bytes, Actions, Window), Next), Actions};
+                Other -> Other
+            end
+    end.
+
+%% A delivery has either its messages, or a plan to read them from the log.
+bytes(_, [], Sum) ->
+    Sum;
+bytes({delivery, _, _} = Delivery, [{_, {Header, _}} | Rest], Sum) ->
+    bytes(Delivery, Rest, Sum + rabbit_fifo:get_header(size, Header));
+bytes(Delivery, [{_, Entry} | Rest], Sum) ->
+    bytes(Delivery, Rest, Sum + rabbit_fifo:get_header(size, rabbit_fifo:get_msg_header(Entry))).
+
+%% A plan includes the bodies that are not yet in a segment file.
+content(Delivery, AverageBytes) when AverageBytes =< ?SMALL ->
+    Delivery;
+content({delivery, _, Plan, _} = Delivery, _) ->
+    case ra_log_read_plan:info(Plan) of
+        #{num_read := 0} -> Delivery;
+        _ -> none
+    end;
+content(_, _) ->
+    none.
+
+%% A check is an event of its own, because the deliveries that it covers are sent only after their event.
+step(_, {check, Sent}, #window{tag = Tag} = Window, State) ->
+    Self = self(),
+    Passed = message(Window, {passed, Sent}),
+    {ok, State, safeguard_outlets:after_sending(safeguard_checkouts:outlet(), Tag, fun() -> notify(Self, Passed) end)};
+step(Handle, {passed, Bytes}, #window{passed = Passed} = Window, State) ->
+    resume(Handle, Window#window{passed = max(Passed, Bytes)}, State);
+step(Handle, retry, Window, State) ->
+    resume(Handle, Window#window{is_retrying = false}, State).
+
+message(#window{queue = QName, tag = Tag, ref = Ref}, Step) -> {'$gen_cast', {queue_event, QName, {?MODULE, {Tag, Ref, Step}}}}.
+
+notify(Pid, Event) ->
+    Pid ! Event,
+    ok.
+
+%% ---- The window ----
+
+is_full(#window{sent = Sent, passed = Passed}) when Sent - Passed < ?WINDOW -> false;
+is_full(#window{sent = Sent, passed = Passed}) -> safeguard_checkouts:outlet() =/= shovel orelse Sent - Passed >= ?SHOVEL_WINDOW.
+
+is_waiting(#window{waiting = Waiting}) -> not queue:is_empty(Waiting).
+
+line_up(Item, #window{waiting = Waiting} = Window) -> Window#window{waiting = queue:in(Item, Waiting)}.
+
+count(Bytes, Actions, #window{sent = Before, checked = Checked} = Window) ->
+    Sent = Before + Bytes,
+
+    case safeguard_checkouts:outlet() of
+        shovel ->
+            lists:foldl(fun count_unsettled/2, Window, [Message || {deliver, _, _Ack = true, All} <- Actions, Message <- All]);
+        _ when Sent - Checked >= ?CHECK ->
+            notify(self(), message(Window, {check, Sent})),
+            Window#window{sent = Sent, checked = Sent};
+        _ ->
+            Window#window{sent = Sent}
+    end.
+
+count_unsettled({_, _, Id, _, Message}, #window{sent = Sent, unsettled = Unsettled} = Window) ->
+    {_, Bytes} = mc:size(Message),
+    Window#window{sent = Sent + Bytes - maps:get(Id, Unsettled, 0), unsettled = Unsettled#{Id => Bytes}}.
+
+%% ---- Waiting deliveries ----
+
+resume(Handle, #window{canceled = false} = Window, State) ->
+    case release(Handle, Window, State, undefined, []) of
+        {ok, Rest, Next, Actions} -> {ok, store(Rest, Next), Actions};
+        Error -> Error
+    end;
+%% RabbitMQ has forgotten a canceled consumer, and may have a successor under its tag.
+resume(Handle, #window{tag = Tag, ref = Ref, canceled = {Consumer, Reply}} = Window, State) ->
+    Others = safeguard_checkouts:consumers(State),
+
+    maybe
+        {ok, Rest, Next, Actions} ?=
+            release(Handle, Window, safeguard_checkouts:set_consumers(Others#{Tag => Consumer}, State), undefined, []),
+        Restore = fun(Current) -> safeguard_checkouts:set_consumers(Others, Current) end,
+
+        case is_waiting(Rest) andalso not Rest#window.is_retrying of
+            true ->
+                Canceled = {map_get(Tag, safeguard_checkouts:consumers(Next)), Reply},
+                {ok, store(Rest#window{canceled = Canceled}, Restore(Next)), Actions};
+            false ->
+                reply(Rest),
+                {ok, forget(Ref, Restore(give_back(Rest, Next))), Actions}
+        end
+    end.
+
+reply(#window{canceled = {_, Reply}}) -> rabbit_channel:send_command(self(), Reply);
+reply(_) -> ok.
+
+give_back(#window{tag = Tag, waiting = Waiting}, State) ->
+    safeguard_checkouts:give_back(Tag, lists:usort([Id || {delivery, _, Ids, _, _} <- queue:to_list(Waiting), Id <- Ids]), State).
+
+%% Files holds the open segment file, and Done the actions so far, the latest first.
+release(Handle, #window{queue = QName, waiting = Waiting} = Window, State, Files, Done) ->
+    case is_full(Window) orelse Window#window.is_retrying orelse queue:out(Waiting) of
+        {{value, Item}, Rest} ->
+            case load(Item, Window, State, Files) of
+                {ok, From, Event, Bytes, Open} ->
+                    case Handle(QName, From, {machine, Event}, State) of
+                        {ok, Next, Actions} ->
+                            release(Handle, count(Bytes, Actions, Window#window{waiting = Rest}), Next, Open, [Actions | Done]);
+                        Error ->
+                            close(Open),
+                            Error
+                    end;
+                {skipped, Next} ->
+                    release(Handle, Window#window{waiting = Rest}, Next, undefined, Done);
+                unavailable ->
+                    erlang:send_after(?RETRY, self(), message(Window, retry)),
+                    release(Handle, Window#window{is_retrying = true}, State, undefined, Done);
+                {protocol_error, _, _, _} = Error ->
+                    Error
+            end;
+        _ ->
+            close(Files),
+            {ok, Window, State, lists:append(lists:reverse(Done))}
+    end.
+
+%% Only `ok` leaves a file open. A plan fails once its segment has been compacted or deleted.
+load({event, From, Event}, _, _, Files) ->
+    {ok, From, Event, 0, Files};
+load({delivery, From, _, Bytes, {delivery, _, _} = Delivery}, _, _, Files) ->
+    {ok, From, Delivery, Bytes, Files};
+load({delivery, From, Ids, Bytes, {delivery, Tag, Plan, Entries}}, Window, State, Files) ->
+    try rabbit_fifo:exec_read(Files, Plan, Entries) of
+        {Messages, Open} -> {ok, From, {delivery, Tag, Messages}, Bytes, Open}
+    catch _:_ -> load({delivery, From, Ids, Bytes, none}, Window, State, Files)
+    end;
+load({delivery, From, Ids, Bytes, none}, #window{tag = Tag} = Window, State, Files) ->
+    close(Files),
+    Unseen = safeguard_checkouts:unseen(Tag, Ids, State),
+
+    case Unseen =/= [] andalso safeguard_checkouts:fetch(Tag, Unseen, State) of
+        false -> {skipped, State};
+        {ok, Messages} -> {ok, From, {delivery, Tag, Messages}, Bytes, undefined};
+        gone -> skip(safeguard_checkouts:outlet(), Unseen, Window, State);
+        unavailable -> unavailable
+    end.
+
+%% A session or local shovel counts its credit, and would wait forever for messages that have used that up at the queue.
+skip(Outlet, _, #window{queue = QName}, _) when Outlet =:= shovel; element(1, Outlet) =:= session ->
+    {protocol_error, internal_error,
+     "~ts took messages back before they were sent, as after a consumer timeout; "
+     "connect again with less link credit or a smaller prefetch", [rabbit_misc:rs(QName)]};
+skip(_, Ids, #window{tag = Tag}, State) ->
+    {skipped, safeguard_checkouts:skip(Tag, Ids, State)}.
+
+close(undefined) -> ok;
+close(Files) -> _ = ra_flru:evict_all(Files), ok.
+
+%% ---- Storage ----
+
+%% A window is filed under its consumer's tag, and after a cancellation under its reference.
+find(Key, State) -> maps:get({?MODULE, Key}, safeguard_checkouts:consumers(State), none).
+
+waiting_window(Tag, State) ->
+    maybe
+        true ?= safeguard_checkouts:outlet() =/= none,
+        #window{} = Window ?= find(Tag, State),
+        true ?= is_waiting(Window),
+        Window
+    else _ -> none
+    end.
+
+store(#window{tag = Tag, canceled = false} = Window, State) -> store(Tag, Window, State);
+store(#window{ref = Ref} = Window, State) -> store(Ref, Window, State).
+
+store(Key, Window, State) ->
+    safeguard_checkouts:set_consumers((safeguard_checkouts:consumers(State))#{{?MODULE, Key} => Window}, State).
+
+forget(Key, State) ->
+    case safeguard_checkouts:outlet() of
+        none -> State;
+        _ -> safeguard_checkouts:set_consumers(maps:remove({?MODULE, Key}, safeguard_checkouts:consumers(State)), State)
+    end.
