@@ -21,6 +21,9 @@ from tests.lab.delayed_messages.cancellations import EXCHANGE, Exchange, declare
 from tests.lab.monitoring.test_messages import Team
 from tests.lab.support.brokers import Brokers, broker_image, plain_brokers
 
+ATTEMPTS = 5
+"""For each cancellation. The broker makes one wait up to 20 s for its turn."""
+
 REDUCTIONS = """
 {ok, Queue} = rabbit_amqqueue:lookup(Q),
 element(2, process_info(whereis(element(1, amqqueue:get_pid(Queue))), reductions)).
@@ -51,9 +54,18 @@ def measure(brokers: Brokers, count: int, repeat: int) -> None:
     def is_found(name: str) -> bool:
         return bool(team.run("messages", "--exchange", EXCHANGE, "--id", name).exit_code == 0)
 
+    def is_canceled(name: str) -> bool:
+        """On RabbitMQ 4.3, the previous one may still be giving messages back."""
+        for _ in range(ATTEMPTS):
+            answer = later.cancel(name)
+            if answer == "canceled":
+                return True
+            print(f"{name}: {answer}", file=sys.stderr)
+        return False
+
     row("first search", is_found, names[:1], count)
     row("search", is_found, names, count)
-    row("cancellation", lambda name: later.cancel(name) == "canceled", names, count - repeat)
+    row("cancellation", is_canceled, names, count - repeat)
     brokers.api("DELETE", f"vhosts/{team.name}")
 
 
