@@ -9,7 +9,7 @@ MEMORY_SHARE = 0.6
 """vm_memory_high_watermark (userdata/rabbitmq/rabbitmq.conf): above it publishers are blocked."""
 
 WAITING_BYTES = 512
-"""Of memory on each node, for a message that waits: docs/queues.md#delayed-messages. Messages without
+"""Of memory on each node, for a message that waits: docs/delayed-messages.md. Messages without
 a delay take less."""
 
 MIBPS_PER_VCPU = 0.39e9 / 8 / 1024**2

@@ -1,4 +1,4 @@
-"""What docs/queues.md and docs/queues.md#delayed-messages promise to applications. Each check raises CheckError."""
+"""What docs/queues.md and docs/delayed-messages.md promise to applications. Each check raises CheckError."""
 
 import time
 from typing import Any, NamedTuple

@@ -175,7 +175,7 @@ def test_the_command_does_a_dry_run_first_and_takes_an_id_as_it_is_printed(team,
 def test_the_manuals_request_cancels_a_message(team, channel):
     channel.exchange_declare("reminders", "x-delayed-message", durable=True, arguments={"x-delayed-type": "topic"})
     schedule(channel, "order-17", exchange="reminders")
-    section = (PROJECT / "docs/queues.md").read_text().partition("### Cancel a delayed message")[2]
+    section = (PROJECT / "docs/delayed-messages.md").read_text().partition("## Cancel a delayed message")[2]
     names = {
         "secret": {"username": team.name, "password": team.name, "vhost": team.name},
         "management_url": f"http://127.0.0.1:{team.brokers.port(API)}",

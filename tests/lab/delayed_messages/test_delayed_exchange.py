@@ -1,6 +1,6 @@
 """What a delayed-message exchange does with every property that a message, an exchange or a queue can have.
 
-docs/queues.md#delayed-messages has the same as a table.
+docs/delayed-messages.md has the same as a table.
 Each test here also tries what the plugin uses of RabbitMQ without a
 promise that it stays (delayed_exchange_broker.erl): after a new release they must pass again.
 """
