@@ -23,13 +23,15 @@ record(Action, #{via := Via} = Actor, Q, Count) ->
     IsOwnQueue = amqqueue:is_exclusive(Q) orelse quorum_compat_queue:is_of_probe(amqqueue:get_name(Q)),
     IsRoutine = IsOwnQueue orelse (Count =:= 0 andalso is_temporary(Q)),
     case IsOperator orelse not IsRoutine of
-        true -> plugin_audit:record(Action, Actor, amqqueue:get_name(Q), details(amqqueue:get_type(Q), Count));
+        true -> plugin_audit:record(Action, Actor, amqqueue:get_name(Q), details(Action, Q, Count));
         false -> ok
     end.
 
-%% RabbitMQ reports 0 messages for every stream.
-details(rabbit_stream_queue, _) -> #{};
-details(_, Count) -> #{count => Count}.
+%% RabbitMQ reports 0 messages for every stream, and a deletion counts no message that waits for its time.
+details(Action, Q, Count) ->
+    IsUncounted = amqqueue:get_type(Q) =:= rabbit_stream_queue
+        orelse (Action =:= delete andalso delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q))),
+    #{count => Count || not IsUncounted}.
 
 -spec is_temporary(amqqueue:amqqueue()) -> boolean().
 is_temporary(Q) ->

@@ -126,6 +126,21 @@ def test_rabbitmqctl_is_named_also_where_it_acts_as_the_broker(brokers, team, ch
     ]
 
 
+def test_delayed_messages_are_not_counted_as_none(brokers, team, trail):
+    with brokers.channel(vhost=team, user=team) as channel:
+        for name in ("purged", "deleted"):
+            channel.exchange_declare(name, "x-delayed-message", durable=True, arguments={"x-delayed-type": "direct"})
+            for _ in range(3):
+                channel.basic_publish(name, "", SECRET, pika.BasicProperties(headers={"x-delay": 600_000}))
+
+    rabbitmqctl(brokers, "purge_queue", "--vhost", team, "amq.delayed.purged")
+    [(count,)] = trail.read("count")
+    assert int(count) <= 3  # a purge misses those that the worker holds just then
+
+    brokers.api("DELETE", f"vhosts/{team}")
+    assert ("amq.delayed.deleted", None) in trail.read("name", "count")
+
+
 def test_a_request_that_another_node_carries_out_names_its_client(brokers, team, channel):
     fill(channel, "orders", 2)
     other = Trail(brokers, 2)
