@@ -44,12 +44,13 @@ def deletions(outcome: Outcome, live: Live) -> Iterator[Effect]:
 
 def possible_deletions(outcome: Outcome) -> Iterator[Effect]:
     """Without the broker, it is unknown which queues a policy matches, and which policy they have now."""
+    policies = Policies(outcome.after)
     for key in changed_keys(outcome, "policies"):
         if not outcome.before.get(Key("vhosts", key.vhost)) or key.name == DISCARD:
             continue
 
         before, after = outcome.before.get(key), outcome.after.get(key)
-        if keys := _keys_at_issue(before, after):
+        if keys := _keys_at_issue(before, after, policies):
             text = f"policy {key.name} in {key.vhost} may delete messages of the queues that it matches ({keys})"
             yield Effect("limit", key.vhost, key.name, None, text, "possible")
 
@@ -58,13 +59,14 @@ def possible_deletions(outcome: Outcome) -> Iterator[Effect]:
             yield Effect("limit", key.vhost, key.name, None, text, "possible")
 
 
-def _keys_at_issue(before: Item | None, after: Item | None) -> str:
+def _keys_at_issue(before: Item | None, after: Item | None, policies: Policies) -> str:
     old, new = (dict(one["definition"]) if one else {} for one in (before, after))
     if forwarding_exchange(old) is not None and forwarding_exchange(new) is None:
         return "expired ones are no longer dead-lettered"
 
     old_limits, new_limits = limits_in(old if _selection(before) == _selection(after) else {}), limits_in(new)
-    at_issue = LIMITS if forwarding_exchange(new) is None else ("expires",)
+    is_forwarded = after is not None and policies.exchange(after["vhost"], new, is_quorum=True) is not None
+    at_issue = ("expires",) if is_forwarded else LIMITS
     return ", ".join(f"{key} {new[key]}" for key in at_issue if new_limits[key] < old_limits[key])
 
 

@@ -67,11 +67,14 @@ class Policies:
         if any(is_default_operator_policy(one["name"]) for one in operators):
             rejects = rejects and not drops_head(dict(queue.get("arguments") or {}), regular, operator, QUORUM)
 
-        dead_lettering = {**policy, **own}
-        exchange = forwarding_exchange(dead_lettering)
-        is_held = queue["type"] == "quorum" and dead_lettering.get("dead-letter-strategy") == "at-least-once"
-        is_dropped = exchange and not is_held and self._is_dead_end(queue["vhost"], exchange)
-        return Settings(limits, None if is_dropped else exchange, rejects)
+        exchange = self.exchange(queue["vhost"], {**policy, **own}, is_quorum=queue["type"] == "quorum")
+        return Settings(limits, exchange, rejects)
+
+    def exchange(self, vhost: str, definition: Mapping[str, Any], *, is_quorum: bool) -> str | None:
+        """`Settings.exchange` of a queue with these settings."""
+        exchange = forwarding_exchange(definition)
+        is_held = is_quorum and definition.get("dead-letter-strategy") == "at-least-once"
+        return None if exchange and not is_held and self._is_dead_end(vhost, exchange) else exchange
 
     def _is_dead_end(self, vhost: str, exchange: str) -> bool:
         if (vhost, exchange) in self._sources or vhost in dict(self._objects.unlisted):

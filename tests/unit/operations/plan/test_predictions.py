@@ -161,7 +161,7 @@ def test_what_a_new_policy_does_to_a_queue(broker, deployer, definition, statist
     new = declared({"shop": {"policies": policies}})
     assert effects(deployer.plan(new)) == ({(expected[0], "work", *expected[1:])} if expected else set())
 
-    is_forwarded = "dead-letter-exchange" in definition
+    is_forwarded = definition.get("dead-letter-exchange") == "dead-letter"
     assert bool(deployer.plan_without_broker(new).with_loss("possible")) != is_forwarded
 
 
