@@ -120,8 +120,6 @@ pipeline(Q, Command) -> ra:pipeline_command(leader(Q), make(Command), no_correla
 make({enqueue, Msg}) -> rabbit_fifo:make_enqueue(undefined, undefined, Msg);
 make({settle, Consumer, Ids}) -> rabbit_fifo:make_settle(Consumer, Ids);
 make({remove, Consumer}) -> rabbit_fifo:make_checkout(Consumer, remove, #{});
-%% The consumer keeps its messages, and gets no more.
-make({cancel, Consumer}) -> rabbit_fifo:make_checkout(Consumer, cancel, #{});
 make({return, Key, Ids, Annotations}) -> rabbit_fifo:make_modify(Key, Ids, false, false, Annotations);
 %% These two deliver delayed messages early: the earliest ones, or those with a deferral token.
 make({hasten, Count}) -> rabbit_fifo:make_delayed({retry, Count});

@@ -107,7 +107,7 @@ taking_early(Empty, Annotations, Take) ->
     [Key] = maps:keys(ask(query_consumers, Queue)),
     Held = command({return, Key, [0], Annotations#{<<"x-opt-delivery-time">> => 2 * ?NOW}}, Queue),
 
-    {Version, _, State} = Taken = command({cancel, Consumer}, command(Take(Key), Held)),
+    {Version, _, State} = Taken = command({touch, Consumer, once}, command(Take(Key), Held)),
     [{1, {2, Header}}] = answer(get_checked_out, [Key, 0, 1], Version, State),
     2 * ?NOW = delayed_exchange_parking:time(Header),
     0 = ask(query_messages_total, command({settle, Key, [1]}, Taken)).

@@ -131,7 +131,7 @@ remove(Places, #job{queue = Q, start = Start, read = Dues} = Job) ->
     end.
 
 assess(#job{start = Start} = Job0) ->
-    case matches(Job0) of
+    case find(Job0) of
         {ok, Places, Job} ->
             decide(Places, Job);
         {error, unavailable} ->
@@ -165,6 +165,13 @@ failure(Why, #job{requested = [], canceled = 0}) -> #{error => Why};
 failure(_, _) -> #{error => unconfirmed}.
 
 %% ---- Finding the messages ----
+
+%% A search misses a message that the worker replaces with a copy meanwhile. That happens only once to each.
+find(#job{requested = Requested} = Job) ->
+    case matches(Job) of
+        {ok, [], _} when Requested =:= [] -> matches(Job);
+        Found -> Found
+    end.
 
 matches(#job{queue = Q, id = Id, start = Start, read = Read0, dues = Dues0} = Job) ->
     maybe

@@ -40,8 +40,8 @@ take(Q, Places, Deadline) ->
     Ranks = [Position + 1 || #{index := Index, position := Position} <- Places, is_map_key(Index, Missing)],
     Hold = by_rank(lists:max([0 | Ranks]), Deadline, Claimed),
 
-    %% From here on, new and due messages go to the worker again.
-    _ = command(Q, {cancel, ?CONSUMER}),
+    %% From here on, new and due messages go to the worker again. A canceled consumer would be hidden from a new worker.
+    _ = command(Q, {touch, ?CONSUMER, once}),
     ok = quorum_compat_queue:pipeline(Q, {return, Key, lists:reverse(Hold#hold.new), #{}}),
     Hold.
 

@@ -4,6 +4,7 @@ import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pika
 import pytest
 
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED
@@ -35,6 +36,17 @@ READER = """
 {links, Links} = process_info(Worker, links),
 [Reader] = [Pid || Pid <- Links, element(1, proc_lib:translate_initial_call(Pid)) =:= delayed_exchange_reader],
 """
+
+HOLD_AND_HANG = """
+{ok, Queue} = rabbit_amqqueue:lookup(Q),
+Applied = quorum_compat_queue:applied(amqqueue:get_pid(Queue), 5000),
+Deadline = erlang:monotonic_time(millisecond) + 20000,
+{ok, Places} = inspect_index:find(Queue, <<"last">>, Applied, Deadline),
+Caller = self(),
+spawn(fun() -> delayed_exchange_removal:take(Queue, Places, Deadline), Caller ! taken, timer:sleep(120000) end),
+receive taken -> ok end.
+"""
+"""As a cancellation does whose node is lost before it has given the other messages back."""
 
 RETURNS = """
 {ok, Queue} = rabbit_amqqueue:lookup(Q),
@@ -251,6 +263,32 @@ def test_a_replaced_worker_does_not_deliver_what_was_canceled_since(team, channe
     later.evaluate(f"sys:resume(stale_reader), timer:sleep(200), sys:resume({hung}).")
     eventually(lambda: later.overview() == [0, 0])
     assert ids(drained(channel, "due")) == ["kept"]
+
+
+def test_a_new_worker_takes_back_what_a_lost_cancellation_held(channel, later):
+    for name in ("first", "second", "last"):
+        schedule(channel, name)
+    later.await_waiting(3)
+
+    later.evaluate(HOLD_AND_HANG)
+    assert later.overview() == [0, 3]
+    later.evaluate(WORKER + "delayed_exchange_worker:leave(Worker).")
+
+    later.await_waiting(3, 15)
+
+
+def test_a_message_is_found_while_the_worker_replaces_it_with_a_copy(channel, later):
+    """The worker makes the copy during the 2 s in which the index reads the large messages."""
+    channel.exchange_declare("front", "fanout", durable=True)
+    channel.exchange_bind(EXCHANGE, "front")
+    for _ in range(64):
+        channel.basic_publish(EXCHANGE, "due", bytes(1_000_000), pika.BasicProperties(headers={"x-delay": HOUR}))
+    later.await_waiting(64)
+
+    later.evaluate(WORKER + "sys:suspend(Worker), spawn(fun() -> timer:sleep(1000), sys:resume(Worker) end), ok.")
+    schedule(channel, "with a TTL", exchange="front", expiration="600000")
+
+    assert later.cancel("with a TTL") == "canceled"
 
 
 def test_dead_letters_are_shown_replayed_and_purged_by_their_id(team, channel):
