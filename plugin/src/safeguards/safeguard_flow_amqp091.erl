@@ -33,11 +33,15 @@ process_frame(Process, {content_body, Part} = Frame, Number, Reader) ->
 process_frame(Process, Frame, Number, Reader) ->
     Process(Frame, Number, Reader).
 
-%% RabbitMQ stops reading after a header if it has noted a reason.
+%% RabbitMQ stops reading after a header if it has noted a reason. Some clients, such as amqplib, interleave their channels'
+%% frames, so the connection must not wait for the room of bodies that come after this header.
 take_turn(Channel, Bytes, Reader) ->
     case safeguard_flow:take_turn(field(connection, vhost, field(v1, connection, Reader)), Channel, Bytes) of
-        go -> Reader;
-        wait -> (safeguard_code:internal(rabbit_reader, {control_throttle, 1}))(Reader)
+        go ->
+            Reader;
+        wait ->
+            [safeguard_flow_turns:give_back(Other) || _ := #message{channel = Other} <- arriving()],
+            (safeguard_code:internal(rabbit_reader, {control_throttle, 1}))(Reader)
     end.
 
 follow(Number, #message{channel = Channel, bytes = Bytes, missing = Missing}) when Missing =< 0 ->

@@ -5,13 +5,17 @@
 %% count also ends by itself, and nobody waits while this process is down, so a lost answer cannot stall a publisher.
 -module(safeguard_flow_turns).
 -behaviour(gen_server).
--export([try_take/3, take/4, handed_over/3, enqueued/4, answered/1]).
+-export([try_take/3, take/4, handed_over/3, give_back/1, enqueued/4, answered/1]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 %% Bytes from which a team or a publisher waits. Another team's message can wait for those of all three nodes to be stored.
 %% At a round trip of 50 ms, they allow 160 and 80 MiB/s.
 -define(OF_TEAM, 8388608).
 -define(OF_PUBLISHER, 4194304).
+%% So many of a team's publishers at a time may pass its line, each with at most these bytes: one turn for messages of up to
+%% 64 KiB. They then need not wait behind a silent queue or slow clients. More would let a flood pass, and starve the line.
+-define(PASSING, 8).
+-define(LIGHT, 196608).
 %% The most bytes that one message counts, so that a publisher can send its next one while the last is stored.
 -define(HEAVIEST, 3145728).
 %% Milliseconds for which a turn is kept for a message that has not been read. A slow client thus delays no other for long.
@@ -32,7 +36,8 @@
 -record(waiter, {from :: gen_server:from(), publisher :: pid(), bytes :: pos_integer()}).
 -record(state, {publishers = #{} :: #{pid() => #publisher{}},
                 bytes = #{} :: #{binary() | pid() => pos_integer()},
-                lines = #{} :: #{binary() | pid() => [#waiter{}, ...]}}).
+                lines = #{} :: #{binary() | pid() => [#waiter{}, ...]},
+                passing = #{} :: #{binary() | pid() => [pid(), ...]}}).
 
 %% ---- In a feeder ----
 
@@ -56,6 +61,10 @@ handed_over(Publisher, Bytes, Request) ->
             Publisher ! {'$gen_call', {Server, {handled, Publisher, Key}}, Request},
             ok
     end.
+
+%% Frees the room of a turn whose message cannot be read now. That still counts once it is handed over.
+-spec give_back(pid()) -> ok.
+give_back(Publisher) -> gen_server:cast(?MODULE, {answered, Publisher, [turn]}).
 
 %% ---- In a publisher ----
 
@@ -90,7 +99,7 @@ handle_call({How, Given, Pid, Bytes}, From, Before) ->
             {reply, full, State};
         {false, take} ->
             Waiter = #waiter{from = From, publisher = Pid, bytes = Bytes},
-            {noreply, set_line(Team, line(Team, State) ++ [Waiter], State)}
+            {noreply, let_pass(Team, set_line(Team, line(Team, State) ++ [Waiter], State))}
     end.
 
 -spec handle_cast(tuple(), #state{}) -> {noreply, #state{}}.
@@ -199,7 +208,7 @@ has_room(Pid, #state{publishers = Publishers} = State) ->
 %% Gives turns in the team of this publisher. One that is at its own limit keeps its place, and delays no other.
 serve(Pid, State) ->
     Team = team(Pid, State),
-    serve(Team, line(Team, State), [], State).
+    let_pass(Team, serve(Team, line(Team, State), [], State)).
 
 serve(Team, Line, Passed, State) ->
     case bytes(Team, State) < ?OF_TEAM andalso Line of
@@ -213,6 +222,22 @@ serve(Team, Line, Passed, State) ->
             end;
         _ ->
             set_line(Team, lists:reverse(Passed, Line), State)
+    end.
+
+%% A publisher keeps its place among those that pass until it has nothing in transit but overdue bytes.
+let_pass(Team, #state{publishers = Publishers, passing = Passing} = State) ->
+    Busy = [Pid || Pid <- maps:get(Team, Passing, []), #{Pid := #publisher{bytes = Bytes, overdue = Overdue}} <- [Publishers], Bytes > Overdue],
+    IsLight = fun(#waiter{publisher = Pid, bytes = Bytes}) -> Bytes + (map_get(Pid, Publishers))#publisher.bytes =< ?LIGHT end,
+
+    case length(Busy) < ?PASSING andalso lists:search(IsLight, line(Team, State)) of
+        {value, #waiter{from = From, publisher = Next, bytes = Wanted} = Waiter} ->
+            gen_server:reply(From, go),
+            Passed = set_line(Team, lists:delete(Waiter, line(Team, State)), State#state{passing = Passing#{Team => [Next | Busy]}}),
+            let_pass(Team, reserve(Next, Wanted, Passed));
+        false when Busy =:= [] ->
+            State#state{passing = maps:remove(Team, Passing)};
+        false ->
+            State
     end.
 
 %% A connection outlives its channel.

@@ -2,6 +2,7 @@
 
 import random
 import socket
+import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -12,6 +13,7 @@ from pika.exceptions import NackError
 from rabbitmq_ec2.loadtest.fast_amqp import Address, Publisher
 from tests.lab.migration.test_own_shovels import ENABLE
 from tests.lab.plugin.values.amqp import Amqp091
+from tests.lab.plugin.values.encoding import short
 from tests.lab.plugin.values.team import Team, broker_with_all_protocols
 from tests.lab.queues.test_queue_semantics import declare, depth, eventually
 from tests.lab.support.brokers import AMQP, broker_image, plain_brokers
@@ -171,6 +173,40 @@ def test_a_teams_publishers_share_its_room_and_stop_none_of_its_other_queues(tea
 
         eventually(lambda: depth(channel, queue) == 48)
     assert depth(channel, other) == 20
+
+
+@pytest.mark.parametrize("protocol", ["amqp091", "amqp10", "mqtt", "stomp"])
+def test_ordinary_messages_pass_the_teams_line(team, channel, queue, protocol):
+    other = team.new_name()
+    declare(channel, other)
+    channel.queue_bind(other, "amq.topic", other)
+
+    with publishers(team, channel, queue, count=40) as large, publishers(team, channel, other, protocol) as ordinary:
+        with silent(team.broker, team.name, queue):
+            large(1)
+            eventually(lambda: number(team.broker, WAITING) > OF_TEAM)
+
+            ordinary(32, bytes(MIB // 64))
+            eventually(lambda: depth(channel, other) == 32)
+            assert number(team.broker, WAITING) > 0
+
+        eventually(lambda: depth(channel, queue) == 40)
+
+
+def test_a_connection_that_interleaves_its_channels_does_not_wait_for_itself(team):
+    """It would otherwise wait 250 ms for every three headers, which is 10 s in all."""
+    numbers = range(2, 122)
+
+    with Amqp091(team.broker.port(AMQP), team.name) as client:
+        for one in numbers:
+            client.call(20, 10, b"\0", channel=one)
+
+        for one in numbers:
+            client.cast(60, 40, b"\0\0" + short("") + short("nowhere") + b"\0", channel=one)
+            client.frame(2, one, struct.pack(">HHQH", 60, 0, 3 * MIB, 0))
+        client.cast(60, 10, struct.pack(">IHB", 0, 1, 0))
+
+        assert client.answer(5) == struct.pack(">HH", 60, 11)
 
 
 def test_mixed_sizes_up_to_the_largest_reach_queues_of_all_types(team, channel):

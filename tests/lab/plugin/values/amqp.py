@@ -59,7 +59,7 @@ class Amqp091(Peer):
         self.reply()
         client = table({"capabilities": {"consumer_cancel_notify": b"t\1"}})
         self.call(10, 11, client + short("PLAIN") + sized(f"\0{team}\0{team}") + short("en_US"), channel=0)
-        self.cast(10, 31, struct.pack(">HIH", 1, 131072, 0), channel=0)
+        self.cast(10, 31, struct.pack(">HIH", 128, 131072, 0), channel=0)
         self.call(10, 40, short(team) + b"\0\0", channel=0)
         self.call(20, 10, b"\0")
         self.call(85, 10, b"\0")
