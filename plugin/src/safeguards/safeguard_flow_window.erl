@@ -9,6 +9,8 @@
 -define(PLACES, 8).
 -define(COMMANDS, 512).
 -define(BYTES, 524288).
+%% Messages. A flood exceeds a limit by up to 12,000 more through the places of three nodes, so lower limits get none.
+-define(LEAST_LIMIT, 100000).
 -define(TABLE, plugin_parts).
 
 %% The process dictionary has these by queue.
@@ -33,6 +35,7 @@ widen(QName, Wanted, Client) ->
         true ?= Wanted > Usual andalso get('$initial_call') =:= {rabbit_channel, init, 1},
         {ok, Q} ?= rabbit_amqqueue:lookup(QName),
         0 ?= map_size(queue_settings:own_limits(Q)),
+        true ?= rabbit_policy:get(<<"max-length">>, Q) >= ?LEAST_LIMIT, % every number is less than `undefined`
         {value, Number} ?= lists:search(fun take/1, lists:seq(1, ?PLACES)),
 
         put(?MODULE, (places())#{QName => #place{number = Number, usual = Usual}}),

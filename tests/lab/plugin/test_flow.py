@@ -339,9 +339,14 @@ def test_only_a_few_channels_with_confirms_get_the_wide_window(team, channel, qu
         publisher.close()
 
 
-@pytest.mark.parametrize(("arguments", "confirms"), [({"x-max-length": 1000}, True), ({}, False)])
-def test_the_usual_window_stays_without_confirms_or_with_a_limit(team, channel, arguments, confirms):
+@pytest.mark.parametrize(
+    ("arguments", "cap", "confirms"), [({"x-max-length": 1000}, None, True), ({}, 1000, True), ({}, None, False)]
+)
+def test_the_usual_window_stays_without_confirms_or_with_a_limit(team, channel, arguments, cap, confirms):
     name, publisher = team.new_name(), channel.connection.channel()
+    if cap:
+        policy = {"pattern": f"^{name}$", "priority": 1, "apply-to": "queues", "definition": {"max-length": cap}}
+        team.broker.api("PUT", f"operator-policies/{team.name}/{name}", policy)
     declare(channel, name, arguments)
     if confirms:
         publisher._impl.confirm_delivery(lambda _: None)
