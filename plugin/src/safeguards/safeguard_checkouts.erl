@@ -1,15 +1,17 @@
 %% Reads and returns the messages that a quorum queue has assigned to a consumer, for safeguard_deliveries. It uses only
 %% commands that every replica knows. The state is that of rabbit_fifo_client, which a process has for each queue.
 -module(safeguard_checkouts).
--export([checkout/5, outlet/0, consumers/1, set_consumers/2, fetch/3, give_back/3, skip/3, unseen/3]).
+-export([checkout/5, outlet/0, consumers/1, set_consumers/2, fetch/4, give_back/3, skip/3, unseen/3]).
 
 -internals([{state, cfg}, {state, consumers}, {cfg, servers}, {consumer, key}, {consumer, last_msg_id}]).
 
-%% Milliseconds for which a replica may keep a consumer's process waiting, as for RabbitMQ's own queries.
+%% Milliseconds for which a replica may take to answer, as for RabbitMQ's own queries.
 -define(TIMEOUT, 5000).
 
 -type state() :: tuple().
 -type id() :: non_neg_integer().
+%% `gone` if the queue has taken any of them back. Only the leader can say so, because the local replica may be behind.
+-type fetched() :: {ok, [{id(), term()}]} | gone | unavailable.
 
 %% A consumer with automatic acknowledgments cannot time out in stock RabbitMQ, which settles its messages before it sends
 %% them. Here they stay in the queue until they are sent, so that consumer gets no timeout.
@@ -52,28 +54,35 @@ unseen(Tag, Ids, State) ->
         Last -> [Id || Id <- Ids, Id > Last]
     end.
 
-%% `gone` if the queue has taken any of them back. Only the leader can say so, because the local replica may be behind.
--spec fetch(binary(), [id(), ...], state()) -> {ok, [{id(), term()}]} | gone | unavailable.
-fetch(Tag, Ids, State) ->
+%% Calls Done in another process, because the caller also serves publishers and other queues.
+-spec fetch(binary(), [id(), ...], state(), fun((fetched()) -> ok)) -> ok.
+fetch(Tag, Ids, State, Done) ->
     Request = {get_checked_out, consumer(key, Tag, State), Ids},
-    [{Name, _} | _] = Servers = element(position(cfg, servers), element(position(state, cfg), State)),
+    Servers = element(position(cfg, servers), element(position(state, cfg), State)),
+    spawn(fun() -> Done(ask_local(Servers, Request)) end),
+    ok.
 
+ask_local([{Name, _} | _] = Servers, {_, _, Ids} = Request) ->
     try ra:aux_command({Name, node()}, Request, ?TIMEOUT) of
         {ok, Messages} when length(Messages) =:= length(Ids) -> {ok, Messages};
         _ -> ask_leader(Servers, Request)
     catch exit:_ -> ask_leader(Servers, Request)
     end.
 
-%% Any replica passes the request on. One that is stopped is not chosen forever.
-ask_leader(Servers, {_, _, Ids} = Request) ->
-    Server = lists:nth(rand:uniform(length(Servers)), Servers),
+%% Any replica passes the request on. The local one has just failed, so it comes last.
+ask_leader(Servers, Request) ->
+    Order = lists:sort([{Node =:= node(), rand:uniform(), Server} || {_, Node} = Server <- Servers]),
+    ask_in_turn([Server || {_, _, Server} <- Order], Request).
 
+ask_in_turn([], _) ->
+    unavailable;
+ask_in_turn([Server | Others], {_, _, Ids} = Request) ->
     try ra:consistent_aux(Server, Request, ?TIMEOUT) of
         {ok, {ok, Messages}, _} when length(Messages) =:= length(Ids) -> {ok, Messages};
         {ok, {ok, _}, _} -> gone;
         {ok, {error, consumer_not_found}, _} -> gone;
-        _ -> unavailable
-    catch exit:_ -> unavailable
+        _ -> ask_in_turn(Others, Request)
+    catch exit:_ -> ask_in_turn(Others, Request)
     end.
 
 %% Counts no failed delivery. Unlike a plain return, it is sent at once, and so before a successor with the same tag subscribes.

@@ -4,8 +4,8 @@
 %% delivery waits, without its bodies, while the consumer's window is full. The window opens when the socket takes data,
 %% so it never depends on the client's acknowledgments. Only a shovel, which has no socket here, opens it by settling.
 %%
-%% All of this happens in the consumer's channel, session or connection, which never waits for the socket. For the queue,
-%% a waiting message is delivered, and its consumer timeout runs, as it does in stock RabbitMQ.
+%% All of this happens in the consumer's channel, session or connection, which never waits for the socket or a replica.
+%% For the queue, a waiting message is delivered, and its consumer timeout runs, as it does in stock RabbitMQ.
 -module(safeguard_deliveries).
 -export([is_active/0, start_counting/0, handle_ra_event/5, cancel/4, settle/6]).
 
@@ -20,12 +20,15 @@
 -define(TINY, (4 bsl 10)).
 %% Bytes up to which a waiting message keeps its body. An unlimited prefetch of those takes 32 MiB.
 -define(SMALL, (16 bsl 10)).
+%% Bytes up to which successive messages without bodies are fetched together. Their replica does nothing else meanwhile.
+-define(BATCH, (512 bsl 10)).
 %% Milliseconds until a queue that did not answer is asked again.
 -define(RETRY, 250).
 
 -type state() :: tuple().
 -type id() :: non_neg_integer().
 -type waiting() :: {delivery, From :: term(), [id()], Bytes :: non_neg_integer(), Content :: tuple() | none}
+                 | {gone, [id()]}
                  | {event, From :: term(), tuple()}.
 
 -record(window, {ref :: reference(),
@@ -38,7 +41,8 @@
                  %% Only for a shovel: the bytes of each message.
                  unsettled = #{} :: #{id() => non_neg_integer()},
                  waiting = queue:new() :: queue:queue(waiting()),
-                 is_retrying = false :: boolean(),
+                 %% Why the first of them cannot be sent yet.
+                 pause = none :: none | fetching | retrying,
                  %% RabbitMQ's record of a canceled consumer, and the reply that follows its last delivery.
                  canceled = false :: false | {tuple(), tuple()}}).
 
@@ -186,8 +190,17 @@ step(_, {check, Sent}, #window{tag = Tag} = Window, State) ->
     {ok, State, safeguard_outlets:after_sending(safeguard_checkouts:outlet(), Tag, fun() -> notify(Self, Passed) end)};
 step(Handle, {passed, Bytes}, #window{passed = Passed} = Window, State) ->
     resume(Handle, Window#window{passed = max(Passed, Bytes)}, State);
+%% The result goes in front of the delivery that lacked it, which then counts as a repetition.
+step(Handle, {fetched, From, Ids, {ok, Messages}}, #window{tag = Tag} = Window, State) ->
+    Delivery = {delivery, Tag, Messages},
+    resume(Handle, put_first({delivery, From, Ids, bytes(Delivery, Messages, 0), Delivery}, Window), State);
+step(Handle, {fetched, _, Ids, gone}, Window, State) ->
+    resume(Handle, put_first({gone, Ids}, Window), State);
+step(Handle, {fetched, _, _, unavailable}, Window, State) ->
+    erlang:send_after(?RETRY, self(), message(Window, retry)),
+    resume(Handle, Window#window{pause = retrying}, State);
 step(Handle, retry, Window, State) ->
-    resume(Handle, Window#window{is_retrying = false}, State).
+    resume(Handle, Window#window{pause = none}, State).
 
 message(#window{queue = QName, tag = Tag, ref = Ref}, Step) -> {'$gen_cast', {queue_event, QName, {?MODULE, {Tag, Ref, Step}}}}.
 
@@ -202,7 +215,23 @@ is_full(#window{sent = Sent, passed = Passed}) -> safeguard_checkouts:outlet() =
 
 is_waiting(#window{waiting = Waiting}) -> not queue:is_empty(Waiting).
 
-line_up(Item, #window{waiting = Waiting} = Window) -> Window#window{waiting = queue:in(Item, Waiting)}.
+line_up(Item, #window{waiting = Waiting} = Window) ->
+    case join(queue:peek_r(Waiting), Item) of
+        {ok, Both} -> Window#window{waiting = queue:in(Both, queue:drop_r(Waiting))};
+        none -> Window#window{waiting = queue:in(Item, Waiting)}
+    end.
+
+%% RabbitMQ notices a gap only between two deliveries.
+join({value, {delivery, From, Earlier, Before, none}}, {delivery, From, [First | _] = Ids, Bytes, none})
+  when Before + Bytes =< ?BATCH ->
+    case lists:last(Earlier) + 1 of
+        First -> {ok, {delivery, From, Earlier ++ Ids, Before + Bytes, none}};
+        _ -> none
+    end;
+join(_, _) ->
+    none.
+
+put_first(Item, #window{waiting = Waiting} = Window) -> Window#window{waiting = queue:in_r(Item, Waiting), pause = none}.
 
 count(Bytes, Actions, #window{sent = Before, checked = Checked} = Window) ->
     Sent = Before + Bytes,
@@ -237,7 +266,7 @@ resume(Handle, #window{tag = Tag, ref = Ref, canceled = {Consumer, Reply}} = Win
             release(Handle, Window, safeguard_checkouts:set_consumers(Others#{Tag => Consumer}, State), undefined, []),
         Restore = fun(Current) -> safeguard_checkouts:set_consumers(Others, Current) end,
 
-        case is_waiting(Rest) andalso not Rest#window.is_retrying of
+        case is_waiting(Rest) andalso Rest#window.pause =/= retrying of
             true ->
                 Canceled = {map_get(Tag, safeguard_checkouts:consumers(Next)), Reply},
                 {ok, store(Rest#window{canceled = Canceled}, Restore(Next)), Actions};
@@ -255,7 +284,7 @@ give_back(#window{tag = Tag, waiting = Waiting}, State) ->
 
 %% Files holds the open segment file, and Done the actions so far, the latest first.
 release(Handle, #window{queue = QName, waiting = Waiting} = Window, State, Files, Done) ->
-    case is_full(Window) orelse Window#window.is_retrying orelse queue:out(Waiting) of
+    case is_full(Window) orelse Window#window.pause =/= none orelse queue:out(Waiting) of
         {{value, Item}, Rest} ->
             case load(Item, Window, State, Files) of
                 {ok, From, Event, Bytes, Open} ->
@@ -268,9 +297,9 @@ release(Handle, #window{queue = QName, waiting = Waiting} = Window, State, Files
                     end;
                 {skipped, Next} ->
                     release(Handle, Window#window{waiting = Rest}, Next, undefined, Done);
-                unavailable ->
-                    erlang:send_after(?RETRY, self(), message(Window, retry)),
-                    release(Handle, Window#window{is_retrying = true}, State, undefined, Done);
+                {fetching, Bodiless} ->
+                    Paused = Window#window{waiting = queue:in_r(Bodiless, Rest), pause = fetching},
+                    release(Handle, Paused, State, undefined, Done);
                 {protocol_error, _, _, _} = Error ->
                     Error
             end;
@@ -289,16 +318,22 @@ load({delivery, From, Ids, Bytes, {delivery, Tag, Plan, Entries}}, Window, State
         {Messages, Open} -> {ok, From, {delivery, Tag, Messages}, Bytes, Open}
     catch _:_ -> load({delivery, From, Ids, Bytes, none}, Window, State, Files)
     end;
-load({delivery, From, Ids, Bytes, none}, #window{tag = Tag} = Window, State, Files) ->
+load({delivery, From, Ids, _, none} = Bodiless, #window{tag = Tag} = Window, State, Files) ->
     close(Files),
-    Unseen = safeguard_checkouts:unseen(Tag, Ids, State),
 
-    case Unseen =/= [] andalso safeguard_checkouts:fetch(Tag, Unseen, State) of
-        false -> {skipped, State};
-        {ok, Messages} -> {ok, From, {delivery, Tag, Messages}, Bytes, undefined};
-        gone -> skip(safeguard_checkouts:outlet(), Unseen, Window, State);
-        unavailable -> unavailable
-    end.
+    case safeguard_checkouts:unseen(Tag, Ids, State) of
+        [] ->
+            {skipped, State};
+        Unseen ->
+            Self = self(),
+            Address = Window#window{waiting = queue:new(), unsettled = #{}}, % the other process gets a copy
+            Done = fun(Result) -> notify(Self, message(Address, {fetched, From, Unseen, Result})) end,
+            safeguard_checkouts:fetch(Tag, Unseen, State, Done),
+            {fetching, Bodiless}
+    end;
+load({gone, Ids}, Window, State, Files) ->
+    close(Files),
+    skip(safeguard_checkouts:outlet(), Ids, Window, State).
 
 %% A session or local shovel counts its credit, and would wait forever for messages that have used that up at the queue.
 skip(Outlet, _, #window{queue = QName}, _) when Outlet =:= shovel; element(1, Outlet) =:= session ->

@@ -323,6 +323,28 @@ def test_waiting_messages_are_delivered_after_their_segment_files_have_gone(team
         assert receive(client, queue.published) == queue.everything()
 
 
+def test_a_channel_serves_other_queues_while_the_replica_of_its_waiting_messages_does_not_answer(team, declare):
+    queue, other = declare(), declare()
+    replica = f"""
+        {{ok, Q}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"{team.name}">>, queue, <<"{queue.name}">>)),
+        sys:ACTION(amqqueue:get_pid(Q)).
+    """
+
+    with team.client("amqp091") as client:
+        subscribe(client, queue, "amqp091")
+        queue.publish([100_000] * 300)
+        team.broker.evaluate(replica.replace("ACTION", "suspend"))
+        try:
+            numbers = receive(client, 80)  # most of a window
+            started = time.monotonic()
+            client.produce("", other.name, b"result", {})
+            assert time.monotonic() - started < 4
+        finally:
+            team.broker.evaluate(replica.replace("ACTION", "resume"))
+
+        assert numbers + receive(client, queue.published - 80) == queue.everything()
+
+
 @pytest.mark.drill
 @pytest.mark.parametrize("protocol", ["amqp091", "local"])
 def test_a_shovel_holds_only_a_part_of_a_backlog_while_its_destination_is_full(team, declare, protocol):
