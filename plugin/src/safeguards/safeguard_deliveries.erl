@@ -7,7 +7,7 @@
 %% All of this happens in the consumer's channel, session or connection, which never waits for the socket or a replica.
 %% For the queue, a waiting message is delivered, and its consumer timeout runs, as it does in stock RabbitMQ.
 -module(safeguard_deliveries).
--export([is_active/0, start_counting/0, handle_ra_event/5, cancel/4, settle/6]).
+-export([is_active/0, start_counting/0, handle_ra_event/5, recover/1, cancel/4, settle/6]).
 
 %% Bytes in a full window, which the last delivery may exceed. That is several times a socket's buffer, so it stays busy.
 -define(WINDOW, (8 bsl 20)).
@@ -78,6 +78,12 @@ is_large({machine, Delivery}) when element(1, Delivery) =:= delivery, is_list(el
 is_large(_) ->
     false.
 
+%% Part of the guard in safeguard_transactions. Waiting messages are requeued too, or they would overtake the sent ones.
+-spec recover(fun(() -> Result)) -> Result.
+recover(Requeue) ->
+    put({?MODULE, recovers}, true),
+    try Requeue() after erase({?MODULE, recovers}) end.
+
 %% ---- Guards of rabbit_quorum_queue ----
 
 %% A client of AMQP 0-9-1 gets its waiting messages before basic.cancel-ok, so that a later requeue keeps their order.
@@ -99,7 +105,25 @@ cancel(Cancel, Q, Spec, State) ->
     Cancel(Q, Spec, State).
 
 -spec settle(fun(), tuple(), term(), term(), [id()], state()) -> tuple().
+settle(Settle, QName, requeue, Tag, Ids, Before) ->
+    {State, Actions} = open_and_settle(Settle, QName, requeue, Tag, Ids, Before),
+
+    case get({?MODULE, recovers}) =:= true andalso waiting_window(Tag, State) of
+        #window{} = Window -> {requeue_waiting(Window, State), Actions};
+        _ -> {State, Actions}
+    end;
 settle(Settle, QName, Outcome, Tag, Ids, State) ->
+    open_and_settle(Settle, QName, Outcome, Tag, Ids, State).
+
+requeue_waiting(#window{tag = Tag} = Window, State) ->
+    Emptied = store(Window#window{waiting = queue:new()}, State),
+
+    case safeguard_checkouts:unseen(Tag, waiting_ids(Window), State) of
+        [] -> Emptied;
+        Ids -> safeguard_checkouts:skip(Tag, Ids, Emptied)
+    end.
+
+open_and_settle(Settle, QName, Outcome, Tag, Ids, State) ->
     case get(?MODULE) =:= counts andalso safeguard_checkouts:outlet() =:= shovel andalso find(Tag, State) of
         #window{passed = Passed, unsettled = Unsettled} = Window ->
             Bytes = lists:sum(maps:values(maps:with(Ids, Unsettled))),
@@ -279,8 +303,9 @@ resume(Handle, #window{tag = Tag, ref = Ref, canceled = {Consumer, Reply}} = Win
 reply(#window{canceled = {_, Reply}}) -> rabbit_channel:send_command(self(), Reply);
 reply(_) -> ok.
 
-give_back(#window{tag = Tag, waiting = Waiting}, State) ->
-    safeguard_checkouts:give_back(Tag, lists:usort([Id || {delivery, _, Ids, _, _} <- queue:to_list(Waiting), Id <- Ids]), State).
+give_back(#window{tag = Tag} = Window, State) -> safeguard_checkouts:give_back(Tag, waiting_ids(Window), State).
+
+waiting_ids(#window{waiting = Waiting}) -> lists:usort([Id || {delivery, _, Ids, _, _} <- queue:to_list(Waiting), Id <- Ids]).
 
 %% Files holds the open segment file, and Done the actions so far, the latest first.
 release(Handle, #window{queue = QName, waiting = Waiting} = Window, State, Files, Done) ->
@@ -331,9 +356,13 @@ load({delivery, From, Ids, _, none} = Bodiless, #window{tag = Tag} = Window, Sta
             safeguard_checkouts:fetch(Tag, Unseen, State, Done),
             {fetching, Bodiless}
     end;
-load({gone, Ids}, Window, State, Files) ->
+load({gone, Ids}, #window{tag = Tag} = Window, State, Files) ->
     close(Files),
-    skip(safeguard_checkouts:outlet(), Ids, Window, State).
+
+    case safeguard_checkouts:unseen(Tag, Ids, State) of
+        [] -> {skipped, State}; % requeued during the fetch
+        Unseen -> skip(safeguard_checkouts:outlet(), Unseen, Window, State)
+    end.
 
 %% A session or local shovel counts its credit, and would wait forever for messages that have used that up at the queue.
 skip(Outlet, _, #window{queue = QName}, _) when Outlet =:= shovel; element(1, Outlet) =:= session ->

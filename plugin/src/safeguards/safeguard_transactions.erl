@@ -21,6 +21,8 @@ handle_method(Handle, #'tx.commit'{} = Commit, Content, Channel) ->
         _ ->
             Handle(Commit, Content, Channel)
     end;
+handle_method(Handle, #'basic.recover'{} = Recover, Content, Channel) -> % a function has only one guard
+    safeguard_deliveries:recover(fun() -> Handle(Recover, Content, Channel) end);
 handle_method(Handle, Method, Content, Channel) ->
     Handle(Method, Content, Channel).
 

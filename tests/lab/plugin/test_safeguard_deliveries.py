@@ -216,6 +216,21 @@ def test_a_canceled_consumer_gets_its_messages_before_the_reply_and_requeues_the
     assert queue.drain() == queue.everything()
 
 
+def test_a_recovery_repeats_the_sent_messages_before_the_waiting_ones(team, declare):
+    queue = declare()
+    queue.publish(BACKLOG)
+
+    with team.client("amqp091") as client:
+        subscribe(client, queue, "amqp091")
+        eventually(lambda: queue.ready() == 0)
+        client.call(60, 110, b"\1")
+        assert 0 < len(client.deliveries) < queue.published
+        client.deliveries.clear()
+
+        assert receive(client, queue.published) == queue.everything()
+        eventually(queue.is_empty)
+
+
 def test_a_cancellation_is_answered_if_the_queue_is_deleted_meanwhile(team, declare):
     queue = declare()
     queue.publish(BACKLOG)
