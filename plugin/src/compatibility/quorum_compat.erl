@@ -92,8 +92,8 @@ method(Method, _, _) -> Method.
 %% RabbitMQ closes the connection for either condition. A quorum queue cannot check that it is empty and delete itself in
 %% one step, so a message that it confirmed in between would be lost. The name comes last, because AMQP cuts a reply.
 check_deletion(QName, true) ->
-    rabbit_misc:precondition_failed("a quorum queue cannot be deleted with if-empty; stop its publishers, check its message "
-                                    "count and delete it with if_empty=False: ~ts", [rabbit_misc:rs(QName)]);
+    rabbit_misc:precondition_failed("a quorum queue cannot be deleted with if-empty; stop its publishers and consumers, check its "
+                                    "message count and delete it with if_empty=False: ~ts", [rabbit_misc:rs(QName)]);
 check_deletion(QName, false) ->
     quorum_compat_consumers:is_used(QName) andalso rabbit_misc:precondition_failed("~ts in use", [rabbit_misc:rs(QName)]).
 

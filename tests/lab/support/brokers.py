@@ -86,7 +86,7 @@ class Brokers:
     count: int
     plugins: Sequence[str] = (NAME,)
     cluster: int = 0
-    """Below 100, and another one for each cluster that runs at the same time."""
+    """Below 125, and another one for each cluster that runs at the same time."""
     namespace: str = ""
     """The network that they are in, on all its addresses; by default this machine's loopback."""
     processes: dict[int, subprocess.Popen[bytes]] = field(default_factory=dict)
