@@ -99,7 +99,8 @@ cancel(Cancel, Q, #{consumer_tag := Tag} = Spec, Before) ->
         {_, _, #{reason := remove}} -> % the queue takes everything back
             then(Cancel(Q, Spec, Before), fun(State) -> forget(Tag, State) end);
         {_, Window, _} ->
-            then(Cancel(Q, Spec, Before), fun(State) -> give_back(Window, forget(Tag, State)) end)
+            Ids = unsent_ids(Window, Before),
+            then(Cancel(Q, Spec, Before), fun(State) -> safeguard_checkouts:give_back(Tag, Ids, forget(Tag, State)) end)
     end;
 cancel(Cancel, Q, Spec, State) ->
     Cancel(Q, Spec, State).
@@ -118,7 +119,7 @@ settle(Settle, QName, Outcome, Tag, Ids, State) ->
 requeue_waiting(#window{tag = Tag} = Window, State) ->
     Emptied = store(Window#window{waiting = queue:new()}, State),
 
-    case safeguard_checkouts:unseen(Tag, waiting_ids(Window), State) of
+    case unsent_ids(Window, State) of
         [] -> Emptied;
         Ids -> safeguard_checkouts:skip(Tag, Ids, Emptied)
     end.
@@ -296,16 +297,16 @@ resume(Handle, #window{tag = Tag, ref = Ref, canceled = {Consumer, Reply}} = Win
                 {ok, store(Rest#window{canceled = Canceled}, Restore(Next)), Actions};
             false ->
                 reply(Rest),
-                {ok, forget(Ref, Restore(give_back(Rest, Next))), Actions}
+                {ok, forget(Ref, Restore(safeguard_checkouts:give_back(Tag, unsent_ids(Rest, Next), Next))), Actions}
         end
     end.
 
 reply(#window{canceled = {_, Reply}}) -> rabbit_channel:send_command(self(), Reply);
 reply(_) -> ok.
 
-give_back(#window{tag = Tag} = Window, State) -> safeguard_checkouts:give_back(Tag, waiting_ids(Window), State).
-
-waiting_ids(#window{waiting = Waiting}) -> lists:usort([Id || {delivery, _, Ids, _, _} <- queue:to_list(Waiting), Id <- Ids]).
+%% A delivery stays in line after its fetched messages have filled the window, and a new leader repeats deliveries.
+unsent_ids(#window{tag = Tag, waiting = Waiting}, State) ->
+    safeguard_checkouts:unseen(Tag, lists:usort([Id || {delivery, _, Ids, _, _} <- queue:to_list(Waiting), Id <- Ids]), State).
 
 %% Files holds the open segment file, and Done the actions so far, the latest first.
 release(Handle, #window{queue = QName, waiting = Waiting} = Window, State, Files, Done) ->

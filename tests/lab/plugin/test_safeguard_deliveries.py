@@ -261,6 +261,22 @@ def test_a_cancellation_without_a_reply_returns_the_unsent_messages_and_counts_n
     assert sent + rest == queue.everything()
 
 
+def test_a_cancellation_without_a_reply_returns_no_message_that_was_sent(team, declare):
+    queue = declare()
+
+    with team.client("amqp091") as client:
+        subscribe(client, queue, "amqp091")
+        queue.publish(BACKLOG)
+        sent = receive(client, 10)  # more than a window, so the later ones are fetched
+        time.sleep(2)  # until the window is full again
+        client.cast(60, 30, short("tag") + b"\1")
+        client.call(60, 10, bytes(7))  # the answer to basic.qos follows all deliveries
+        sent += [number_of(message) for _, message in client.deliveries]
+
+        eventually(queue.ready)
+        assert len(sent) + queue.ready() == queue.published
+
+
 def test_a_consumer_that_times_out_is_canceled_and_its_successor_gets_every_message(team, declare):
     queue = declare()
     queue.publish(BACKLOG)
