@@ -200,7 +200,7 @@ save(QName, #{key := Key, via := Via}, #{position := Position} = Tally) ->
 limit(Q, Into, New, #{running := IsRunning} = Request) ->
     maybe
         true ?= is_limited(Q, Into, Request),
-        {Fitting, Excess} = fit(New, room(Into), []),
+        {Fitting, Excess} = fit(New, amqqueue:get_type(Into), room(Into), []),
         case Excess =/= [] andalso not IsRunning andalso quorum_compat_maxlen:pause(Into) of
             true -> {paused, New, []};
             false -> {applies, Fitting, Excess}
@@ -252,12 +252,16 @@ used(_, Q) ->
     {Messages, Bytes}.
 
 %% The first messages that fit, and the numbers of the rest. An empty queue is offered a message of any size, as by a client.
-fit([{_, Message} = Numbered | Rest] = All, {Messages, Bytes, IsEmpty}, Fitting) ->
-    case delayed_exchange_broker:size(Message) of
-        Size when Messages > 0, Size =< Bytes orelse IsEmpty -> fit(Rest, {Messages - 1, Bytes - Size, false}, [Numbered | Fitting]);
+fit([{_, Message} = Numbered | Rest] = All, Type, {Messages, Bytes, IsEmpty}, Fitting) ->
+    case counted_size(Type, Message) of
+        Size when Messages > 0, Size =< Bytes orelse IsEmpty -> fit(Rest, Type, {Messages - 1, Bytes - Size, false}, [Numbered | Fitting]);
         _ -> {lists:reverse(Fitting), [Number || {Number, _} <- All]}
     end;
-fit([], _, Fitting) -> {lists:reverse(Fitting), []}.
+fit([], _, _, Fitting) -> {lists:reverse(Fitting), []}.
+
+%% A classic queue counts only bodies (will_overflow/2, rabbit_amqqueue_process.erl).
+counted_size(rabbit_classic_queue, Message) -> element(2, mc:size(Message));
+counted_size(_, Message) -> delayed_exchange_broker:size(Message).
 
 %% ---- Publishing ----
 

@@ -1,5 +1,6 @@
 """A restore into a new cluster, of a queue whose unacknowledged messages put its backup above its limit."""
 
+import pika
 import pytest
 
 from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions
@@ -83,3 +84,16 @@ def test_a_queue_that_cannot_keep_all_gets_the_rest_later(team):
         first = drain(channel, "q")
         team.restore(job, running=False)
         assert sorted(first + drain(channel, "q")) == list(range(2 * LIMIT))
+
+
+def test_a_classic_queue_that_was_full_by_its_bytes_takes_its_whole_backup(team):
+    with team.channel() as channel:
+        channel.queue_declare("q", durable=True, arguments={"x-queue-type": "classic", "x-max-length-bytes": 2 * LIMIT})
+        for number in range(LIMIT):
+            channel.basic_publish("", "q", f"{number:02}", pika.BasicProperties(delivery_mode=2))
+        backup = team.back_up()
+        channel.queue_purge("q")
+
+    [outcome] = team.restore(Job(backup, (team.vhost, "q")), running=False)
+
+    assert (outcome.added, outcome.left) == (LIMIT, 0)
