@@ -64,8 +64,11 @@ def _keys_at_issue(before: Item | None, after: Item | None, policies: Policies) 
     if forwarding_exchange(old) is not None and forwarding_exchange(new) is None:
         return "expired ones are no longer dead-lettered"
 
-    old_limits, new_limits = limits_in(old if _selection(before) == _selection(after) else {}), limits_in(new)
     is_forwarded = after is not None and policies.exchange(after["vhost"], new, is_quorum=True) is not None
+    if not is_forwarded and forwarding_exchange(old) not in (None, forwarding_exchange(new)):
+        return "its new dead-letter exchange has no declared binding"
+
+    old_limits, new_limits = limits_in(old if _selection(before) == _selection(after) else {}), limits_in(new)
     at_issue = ("expires",) if is_forwarded else LIMITS
     return ", ".join(f"{key} {new[key]}" for key in at_issue if new_limits[key] < old_limits[key])
 

@@ -175,12 +175,13 @@ RETRY = {"pattern": "^work$", "definition": {"message-ttl": 5, "dead-letter-exch
     [
         ({"ttl": TTL, "shield": SHIELD}, {"ttl": TTL}, True),
         ({"p": RETRY}, {"p": TTL}, True),
+        ({"p": RETRY}, {"p": RETRY | {"definition": {"message-ttl": 5, "dead-letter-exchange": "mistyped"}}}, True),
         ({"p": TTL | {"pattern": "^other$"}}, {"p": TTL}, True),
         ({"shield": SHIELD}, {"shield": SHIELD, "ttl": TTL | {"pattern": "^work$"}}, None),
         ({"p": TTL}, {"p": TTL | {"definition": {"message-ttl": 6}}}, False),
         ({"p": TTL}, {}, False),
     ],
-    ids=["uncovered", "no longer forwarded", "wider", "below another", "longer", "removed"],
+    ids=["uncovered", "no longer forwarded", "mistyped", "wider", "below another", "longer", "removed"],
 )
 def test_the_policy_in_effect_decides(broker, deployer, before, after, is_loss):
     deployer.carry_out(shop(policies=before))
