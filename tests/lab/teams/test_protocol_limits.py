@@ -31,6 +31,8 @@ DELAYED = "amq.delayed.later"
 BAD_LOGIN, FAILURE, QUOTA_EXCEEDED = 4, 0x80, 0x97  # MQTT
 NO_STREAM, ACCESS_REFUSED, PRECONDITION_FAILED = 0x02, 0x10, 0x11  # stream protocol
 HEARTBEAT = b"\0\x17\0\1"
+CUT_OFF = r",320,\[\.\.\.\]"
+"""A forced closure in a crash report of RabbitMQ 4.3.9, which leaves out its text."""
 
 SEGMENT_SIZE = """
     {ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"capped">>, queue, <<"events">>)),
@@ -254,7 +256,7 @@ def test_a_full_queue_closes_a_stomp_connection_without_a_receipt(broker, capped
         assert (answers[-1], answers.count("RECEIPT")) == (CLOSED, depth(channel, "full"))
 
 
-@pytest.mark.expects_crash(process="rabbit_stomp_reader", reason="server_initiated_close.*is deleted")
+@pytest.mark.expects_crash(process="rabbit_stomp_reader", reason=f"server_initiated_close(.*is deleted|{CUT_OFF})")
 def test_a_deleted_user_loses_its_stomp_connection(broker):
     name = team(broker, "dismissed")
     with stomp(name) as client:
@@ -392,7 +394,9 @@ def test_amqp_1_0_sessions_and_receivers_are_limited(broker, limit):
     assert f"over {limit} (2 on one node)" in broker.evaluate(script)
 
 
-@pytest.mark.expects_crash(process="rabbit_stomp_reader", reason="server_initiated_close.*over max_consumers")
+@pytest.mark.expects_crash(
+    process="rabbit_stomp_reader", reason=f"server_initiated_close(.*over max_consumers|{CUT_OFF})"
+)
 def test_stomp_and_stream_subscriptions_are_limited(broker):
     name = team(broker, "subscriptions", max_consumers=2, definitions={"queues": [{"name": "s", "arguments": STREAM}]})
     with stomp(name) as client:
