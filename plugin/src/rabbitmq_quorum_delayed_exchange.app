@@ -5,7 +5,7 @@
  [{description, "Exchange type x-delayed-message, with the waiting messages in quorum queues"},
   {vsn, "1.3.0"},
   {modules, []},
-  {registered, [audit_log, delayed_exchange_manager, plugin_parts, quorum_failover, quorum_repair, safeguard_dead_letters,
+  {registered, ['audit-log', delayed_exchange_manager, plugin_parts, quorum_failover, quorum_repair, safeguard_dead_letters,
                 safeguard_reconnects, safeguard_watchdog, temporary_queues_absent, temporary_queues_returned]},
   {applications, [kernel, stdlib, rabbit_common, rabbit]},
   {mod, {plugin_app, []}},

@@ -7,6 +7,9 @@
 -export([start_link/0, write/1, add/2]).
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
+%% With an underscore, it could be a quorum queue's internal name.
+-define(SERVER, 'audit-log').
+
 %% Lines an hour for each of the allowances in key/1. That is about 20 MB, as for the node's other logs (budget.py).
 -define(HOURLY, 100000).
 %% Milliseconds between the lines that have sums.
@@ -18,14 +21,14 @@
 -record(log, {directory :: file:filename_all(), file = none :: file:filename_all() | none, bytes = 0 :: non_neg_integer()}).
 
 -spec start_link() -> gen_server:start_ret().
-start_link() -> gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+start_link() -> gen_server:start_link({local, ?SERVER}, ?MODULE, [], []).
 
 %% The caller counts, so that a flood does not reach this process's mailbox.
 -spec write(plugin_audit:details()) -> ok.
 write(Fields) ->
     Used = {used, hour(), key(Fields)},
     try ets:update_counter(?MODULE, Used, 1, {Used, 0}) of
-        Lines when Lines =< ?HOURLY -> gen_server:cast(?MODULE, {os:system_time(millisecond), audit_line:format(Fields)});
+        Lines when Lines =< ?HOURLY -> gen_server:cast(?SERVER, {os:system_time(millisecond), audit_line:format(Fields)});
         _ -> sum(maps:with([action, kind, vhost, user], Fields), maps:get(count, Fields, 0), 1)
     catch error:badarg -> divert(audit_line:format(Fields)) % this process is not running
     end.

@@ -6,6 +6,9 @@
 -export([note/2]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
+%% With an underscore, it could be a quorum queue's internal name.
+-define(SERVER, 'vhost-growth').
+
 %% A team is measured whenever it has published this share of its budget on a node, and at least these bytes.
 -define(SHARE, 16).
 -define(LEAST, 8388608).
@@ -24,10 +27,10 @@
                 measured_at :: integer(), is_ticking = false :: boolean()}).
 
 -spec note(rabbit_amqqueue:name(), pos_integer()) -> ok.
-note(QName, Bytes) -> gen_server:cast(?MODULE, {QName, Bytes}).
+note(QName, Bytes) -> gen_server:cast(?SERVER, {QName, Bytes}).
 
 -spec start_link() -> gen_server:start_ret().
-start_link() -> gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+start_link() -> gen_server:start_link({local, ?SERVER}, ?MODULE, [], []).
 
 -spec init([]) -> {ok, #state{}}.
 init([]) -> {ok, #state{measured_at = now_ms()}}.

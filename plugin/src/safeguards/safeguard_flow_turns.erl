@@ -8,6 +8,9 @@
 -export([try_take/3, take/4, handed_over/3, give_back/1, enqueued/4, answered/1]).
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
+%% With an underscore, it could be a quorum queue's internal name.
+-define(SERVER, 'flow-turns').
+
 %% Bytes from which a team or a publisher waits. Another team's message can wait for those of all three nodes to be stored.
 %% At a round trip of 50 ms, they allow 160 and 80 MiB/s.
 -define(OF_TEAM, 8388608).
@@ -47,12 +50,12 @@ try_take(Team, Publisher, Bytes) -> call({try_take, Team, Publisher, Bytes}, ?OV
 -spec take(team(), pid(), pos_integer(), timeout()) -> go.
 take(Team, Publisher, Bytes, Timeout) -> call({take, Team, Publisher, Bytes}, Timeout).
 
-call(Request, Timeout) -> try gen_server:call(?MODULE, Request, Timeout) catch exit:_ -> go end.
+call(Request, Timeout) -> try gen_server:call(?SERVER, Request, Timeout) catch exit:_ -> go end.
 
 %% Call it after the message was sent to the publisher. That answers the request, which must change nothing, in its order.
 -spec handed_over(pid(), pos_integer(), term()) -> ok.
 handed_over(Publisher, Bytes, Request) ->
-    case whereis(?MODULE) of
+    case whereis(?SERVER) of
         undefined ->
             ok;
         Server ->
@@ -64,22 +67,22 @@ handed_over(Publisher, Bytes, Request) ->
 
 %% Frees the room of a turn whose message cannot be read now. That still counts once it is handed over.
 -spec give_back(pid()) -> ok.
-give_back(Publisher) -> gen_server:cast(?MODULE, {answered, Publisher, [turn]}).
+give_back(Publisher) -> gen_server:cast(?SERVER, {answered, Publisher, [turn]}).
 
 %% ---- In a publisher ----
 
 %% It has no effect in a process that takes no turns, such as a dead-letter worker, because nothing would slow that down.
 -spec enqueued(binary(), term(), pos_integer(), IsFeeder :: boolean()) -> ok.
-enqueued(Team, Key, Bytes, IsFeeder) -> gen_server:cast(?MODULE, {enqueued, Team, self(), Key, Bytes, IsFeeder}).
+enqueued(Team, Key, Bytes, IsFeeder) -> gen_server:cast(?SERVER, {enqueued, Team, self(), Key, Bytes, IsFeeder}).
 
 -spec answered([term()]) -> ok.
 answered([]) -> ok;
-answered(Keys) -> gen_server:cast(?MODULE, {answered, self(), Keys}).
+answered(Keys) -> gen_server:cast(?SERVER, {answered, self(), Keys}).
 
 %% ---- The server ----
 
 -spec start_link() -> gen_server:start_ret().
-start_link() -> gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+start_link() -> gen_server:start_link({local, ?SERVER}, ?MODULE, [], []).
 
 %% It would otherwise wait for the CPU behind each of a flood's processes.
 -spec init([]) -> {ok, #state{}}.

@@ -9,6 +9,9 @@
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
 -calls([{ra_directory, list_registered, 1}, {ra_directory, pid_of, 2}, {ra_counters, delete, 1}]).
 
+%% With an underscore, it could be a quorum queue's internal name.
+-define(SERVER, 'leftover-replicas').
+
 %% Milliseconds between two checks. A returning node has to catch up with the metadata store, so for a while there are more.
 -define(EVERY, 10000).
 -define(SOON, 1000).
@@ -19,7 +22,7 @@
 -type state() :: {Timer :: reference(), ChecksLeft :: non_neg_integer()}.
 
 -spec start_link() -> {ok, pid()}.
-start_link() -> gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+start_link() -> gen_server:start_link({local, ?SERVER}, ?MODULE, [], []).
 
 -spec init([]) -> {ok, state()}.
 init([]) ->
@@ -56,7 +59,7 @@ check(HasReturned) ->
     %% A connected node that is no member has another metadata store, as when a rebuilt node has started alone.
     Members = rabbit_nodes:list_members(),
     Peers = [Peer || Peer <- nodes(), lists:member(Peer, Members)],
-    Unguarded = [Peer || {Peer, {ok, undefined}} <- lists:zip(Peers, erpc:multicall(Peers, erlang, whereis, [?MODULE], ?SOON))],
+    Unguarded = [Peer || {Peer, {ok, undefined}} <- lists:zip(Peers, erpc:multicall(Peers, erlang, whereis, [?SERVER], ?SOON))],
     lists:foreach(fun(Peer) -> attempt(fun() -> stop_leftovers(Peer) end) end, Unguarded).
 
 %% A peer, the storage or the metadata store may not answer. The next check tries again.

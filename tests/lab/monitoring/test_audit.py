@@ -401,11 +401,11 @@ def test_a_flood_of_actions_is_summed_up_and_hides_no_other(brokers, team, chann
 
 def test_an_action_succeeds_while_the_trail_hangs_or_cannot_be_written(brokers, team, channel, trail):
     fill(channel, "orders", 1)
-    brokers.evaluate("sys:suspend(audit_log).")
+    brokers.evaluate("sys:suspend('audit-log').")
     try:
         assert channel.queue_purge("orders").method.message_count == 1
     finally:
-        brokers.evaluate("sys:resume(audit_log).")
+        brokers.evaluate("sys:resume('audit-log').")
     assert trail.read("count") == [("1",)]
 
     directory = brokers.root / "srv/1/log/audit"
@@ -413,7 +413,7 @@ def test_an_action_succeeds_while_the_trail_hangs_or_cannot_be_written(brokers, 
     directory.touch()
     try:
         channel.queue_purge("orders")
-        brokers.evaluate("gen_server:call(audit_log, flush).")
+        brokers.evaluate("gen_server:call('audit-log', flush).")
     finally:
         directory.unlink()
         away.rename(directory)

@@ -29,8 +29,8 @@ SLACK = 8
 """The messages that a connection has read by the time it stops."""
 USUAL, WIDE, PLACES = 33, 513, 8
 
-COUNTED = "lists:sum([map_size(element(3, P)) || P <- maps:values(element(2, sys:get_state(safeguard_flow_turns)))])."
-WAITING = "length(lists:append(maps:values(element(4, sys:get_state(safeguard_flow_turns)))))."
+COUNTED = "lists:sum([map_size(element(3, P)) || P <- maps:values(element(2, sys:get_state('flow-turns')))])."
+WAITING = "length(lists:append(maps:values(element(4, sys:get_state('flow-turns')))))."
 TAKEN_PLACES = """length([Pid || [Pid] <- ets:match(plugin_parts, {{safeguard_flow_window, '_'}, '$1'}),
                                  is_process_alive(Pid)])."""
 BLOCKED_CHANNELS = """length([Pid || Pid <- rabbit_channel:list_local(),
@@ -276,7 +276,7 @@ def test_nobody_waits_for_a_crashed_process(team, channel, queue):
             eventually(lambda: number(team.broker, WAITING) == 1)
             before = sent()
 
-            team.broker.evaluate("exit(whereis(safeguard_flow_turns), kill).")
+            team.broker.evaluate("exit(whereis('flow-turns'), kill).")
             eventually(lambda: sent() > before, 20)
 
         eventually(lambda: depth(channel, queue) == 30)

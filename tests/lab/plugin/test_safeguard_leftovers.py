@@ -354,7 +354,7 @@ def test_a_renamed_queue_can_shrink_and_grow_and_its_name_is_used_again(brokers,
 
 @contextmanager
 def without_the_check_for_leftovers(brokers):
-    each = "[ok = sys:%s({safeguard_leftovers, Node}, 30000) || Node <- [node() | nodes()]]."
+    each = "[ok = sys:%s({'leftover-replicas', Node}, 30000) || Node <- [node() | nodes()]]."
     brokers.evaluate(each % "suspend")
     try:
         yield
@@ -387,9 +387,9 @@ Change = fun(Fun) -> sys:replace_state(rabbitmq_metadata, fun(State) -> Fun(), S
 Before = whereis('%2F_hidden'),
 Change(fun() -> ets:delete(rabbit_khepri_queue, QName) end),
 {error, not_found} = rabbit_amqqueue:lookup(QName),
-safeguard_leftovers ! {nodeup, node()},
+'leftover-replicas' ! {nodeup, node()},
 timer:sleep(1500),
-sys:get_state(safeguard_leftovers),
+sys:get_state('leftover-replicas'),
 Change(fun() -> ets:insert(rabbit_khepri_queue, Record) end),
 is_pid(Before) andalso whereis('%2F_hidden') =:= Before.
 """
@@ -400,7 +400,7 @@ def test_a_replica_whose_node_does_not_know_its_queue_yet_keeps_running(brokers)
     assert brokers.evaluate(HIDE_FROM_CACHE, 3) == "true"
 
 
-CHECK_NOW = "safeguard_leftovers ! {nodeup, node()}."
+CHECK_NOW = "'leftover-replicas' ! {nodeup, node()}."
 
 TICK = """
 Name = '%s', QName = rabbit_misc:r(<<"/">>, queue, <<"%s">>),
@@ -458,13 +458,13 @@ def test_the_drills_client_reads_what_it_has_published_last(brokers):
 
 
 AS_SEEN_FROM_OUTSIDE = """
-Check = whereis(safeguard_leftovers),
+Check = whereis('leftover-replicas'),
 Before = whereis('%2F_foreign'),
-unregister(safeguard_leftovers),
+unregister('leftover-replicas'),
 pong = net_adm:ping(b4@localhost),
 timer:sleep(2500),
-sys:get_state({safeguard_leftovers, b4@localhost}, 30000),
-register(safeguard_leftovers, Check),
+sys:get_state({'leftover-replicas', b4@localhost}, 30000),
+register('leftover-replicas', Check),
 is_pid(Before) andalso whereis('%2F_foreign') =:= Before.
 """
 """A node of release 0.13, or one that boots, has replicas but no such process."""

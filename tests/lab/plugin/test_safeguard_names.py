@@ -1,6 +1,7 @@
 """Ra names a quorum queue VHOST_QUEUE. The queue that has such a name keeps it, with its messages."""
 
 import itertools
+import re
 import time
 import urllib.error
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,7 @@ from pika.exceptions import ChannelClosedByBroker
 from tests.lab.plugin.values.outcomes import BrokenError, RefusedError
 from tests.lab.plugin.values.team import Team, broker_with_all_protocols
 from tests.lab.queues.test_queue_semantics import declare, drain, eventually, send
-from tests.lab.support.brokers import broker_image, plain_brokers, quoted
+from tests.lab.support.brokers import NAME, broker_image, plain_brokers, quoted
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("names")]
 
@@ -203,3 +204,17 @@ def test_every_protocol_is_refused(tmp_path):
             client.listen("state", {}, qos=1)  # MQTT has no text for the reason
         for queue in ("orders", session):
             assert_kept(broker, "shop", f"eu_{queue}")
+
+
+def test_no_process_that_is_newer_than_release_0_13_takes_a_queues_name(brokers):
+    """An upgraded cluster may already have the queue `log` in the virtual host `audit`."""
+    found = brokers.evaluate(f"""
+        [Name || Name <- registered(), lists:member($_, atom_to_list(Name)), Pid <- [whereis(Name)], is_pid(Pid),
+                 application:get_application(Pid) =:= {{ok, {NAME}}}].
+    """)
+    earlier = "delayed_exchange_manager|plugin_part.*|quorum_(failover|progress|repair)|vhost_(budget|client_limits)"
+    earlier += "|safeguard_(dead_letters|reconnects|watchdog)|temporary_queues_(absent|returned)"
+
+    names = re.findall(r"\w+", found)
+    assert "vhost_budget" in names
+    assert [name for name in names if not re.fullmatch(earlier, name)] == []

@@ -19,7 +19,7 @@ class Trail:
 
     def lines(self) -> list[str]:
         """Since the last call."""
-        self._brokers.evaluate("gen_server:call(audit_log, flush, infinity).", self._number)
+        self._brokers.evaluate("gen_server:call('audit-log', flush, infinity).", self._number)
         return [line.message for lines in iter(lambda: self._files.read(0), None) for line in lines]
 
     def read(self, *keys: str) -> list[tuple[str | None, ...]]:
