@@ -126,6 +126,13 @@ def test_the_write_ahead_log_has_the_size_that_capacity_assumes(lab: Lab) -> Non
     assert 4 * int(found) == LOG_GIB * 1024**3
 
 
+def test_a_report_of_the_command_line_stays_out_of_its_answer(lab: Lab) -> None:
+    # The broker calls back into the tool that asks it, which is the hidden node of its group leader.
+    expression = "N = node(group_leader()), erpc:call(N, erlang, spawn, [erlang, error, [noise]]), timer:sleep(500)."
+    done = lab.host(lab.nodes()[0]["instance_id"]).run(["rabbitmqctl", "eval", expression], timeout=60)
+    assert (done.stdout, "noise" in done.stderr) == ("ok\n", True)
+
+
 def test_no_secret_is_in_a_process_list_a_journal_or_a_world_readable_file(lab: Lab) -> None:
     arns = [value for name, value in lab.deployment.parameters().items() if name.endswith("-secret-arn")]
     secrets = [lab.credentials(name).password for name in ("administrator", "monitoring")]
