@@ -32,6 +32,8 @@ BATCH = 200
 """The most messages in one write."""
 
 WARM_UP_SECONDS = 2
+REQUEUE_SECONDS = 0.5
+"""Stock RabbitMQ can drop a closing channel's last acknowledgments, and requeues those messages within this time."""
 
 
 @dataclass(frozen=True)
@@ -100,6 +102,11 @@ def node_of(index: int) -> int:
 
 def measure(cluster: Cluster, load: Load, seconds: float) -> Run:
     """The time lasts until the consumers have every message."""
+    time.sleep(REQUEUE_SECONDS)
+    with cluster.brokers.channel(vhost=VHOST) as channel:
+        for index in range(load.queues):
+            channel.queue_purge(f"q{index}")
+
     cpu, clients, began = cluster.cpu_seconds(), os.times(), time.monotonic()
 
     with ProcessPoolExecutor(2 * load.queues, multiprocessing.get_context("fork")) as pool:
