@@ -10,7 +10,7 @@ pytestmark = pytest.mark.lab
 
 def test_the_record_is_current_for_the_running_version():
     assert guard_digests.changed_functions(broker_image()) == [], (
-        "check that the guards still fit these functions, and record them as plugin/README.md describes"
+        "check that the guards still fit these functions, and record them: contributing/new-rabbitmq-release.md"
     )
 
 

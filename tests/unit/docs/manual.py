@@ -17,7 +17,8 @@ def files(*patterns: str) -> list[Path]:
 
 
 PAGES = files(
-    "*.md", "[a-z]*/README.md", "messaging/CONTRIBUTING.md", "docs/**/*.md", "contributing/*.md", "examples/*/README.md"
+    *("*.md", "[a-z]*/README.md", "messaging/CONTRIBUTING.md", "plugin/guards.md"),
+    *("docs/**/*.md", "contributing/*.md", "examples/*/README.md"),
 )
 
 

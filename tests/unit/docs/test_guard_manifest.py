@@ -12,7 +12,7 @@ PROJECT = guard_tables.FILE.parents[1]
 VERSIONS = [(4, 3, 6), (4, 3, 9), (4, 3, 10), (4, 4, 2), (4, 4, 3), (5, 0, 0)]
 
 
-def test_the_tables_in_the_plugins_readme_are_current():
+def test_the_tables_of_guards_are_current():
     assert guard_tables.FILE.read_text(encoding="utf-8") == guard_tables.page(), "run `make docs`"
 
 
