@@ -20,7 +20,7 @@ export RABBITMQ
 quick-unit quick-lint lint unit docs snapshots: override RABBITMQ :=
 
 .DEFAULT_GOAL := help
-.PHONY: help setup runtime dev check deploy destroy status password test quick-lab quick-unit quick-lint test-rest test-all test-combinations test-clients test-nfs test-upgrade qualify lint unit proof lab-test plugin-test schema docs snapshots picture requirements benchmark benchmark-recovery benchmark-messaging example drill drill-changes drill-migration
+.PHONY: help setup runtime dev check deploy destroy status password test quick-lab quick-unit quick-lint test-rest test-all test-combinations test-clients test-nfs test-upgrade qualify lint unit proof lab-test plugin-test schema docs snapshots picture requirements benchmark-recovery benchmark-messaging example drill drill-changes drill-migration
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1|\2/' | column -t -s '|'
@@ -133,15 +133,11 @@ snapshots: dev ## update the template snapshots in tests/synth/snapshots
 picture: setup ## redraw docs/architecture.png (needs Graphviz)
 	@.venv/bin/uv run --quiet docs/architecture.py
 
-benchmark: ## time deployment and synthesis
-	@./setup.sh lab
-	@$(PYTHON) benchmarks/deploy.py
-
 benchmark-recovery: setup ## time recovery, rolls and random faults in ENV's lab; takes an hour
 	@$(CLI) drill roll roll-undrained lose-one lose-two lose-three random --env $(ENV)
 
-benchmark-messaging: setup ## measure inbox and outbox overhead in ENV's lab
-	@$(PYTHON) -m benchmarks.messaging --env $(ENV)
+benchmark-messaging: dev ## count what the messaging library's requests cost on DynamoDB
+	@$(PYTHON) -m benchmarks.messaging_costs
 
 example: setup ## run examples/orders in ENV's lab, on DynamoDB or with STORE=postgresql
 	@$(if $(filter postgresql,$(STORE)),./setup.sh tests)

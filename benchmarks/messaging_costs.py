@@ -1,5 +1,7 @@
 """What DynamoDB bills for inbox and outbox: by the month for an idle outbox, and for each message.
 
+    python -m benchmarks.messaging_costs
+
 Every request that the library makes is counted, with the units that AWS reckons for it. DynamoDB is a fake.
 https://docs.aws.amazon.com/amazondynamodb/latest/developerguide/read-write-operations.html
 """
@@ -11,6 +13,7 @@ from functools import partial
 from math import ceil
 from typing import Any
 
+from rich.console import Console
 from rich.table import Table as Report
 
 from messaging import Database, DeadLetters, Event, Inbox, Leases, Message, Outbox, Relay, RelayPolicy, Table, Worker
@@ -159,3 +162,7 @@ def _until_quiet(client: Metered) -> None:
     while client.requests != before:
         before = client.requests
         time.sleep(0.05)
+
+
+if __name__ == "__main__":
+    Console(width=140).print(idle(), messages())
