@@ -61,17 +61,15 @@ def declare(broker: Broker, lines: int) -> None:
                 broker.change("POST", f"bindings/%2F/e/{kind.consumes}/q/{name}", {"routing_key": f"line.{line}"})
 
 
-def write_sheet(
-    file: Path, lines: int, sides: Mapping[str, Any], wave_size: int, *, follows_plan: bool = False
-) -> None:
-    """What the owners would have filled in. Unless `follows_plan`, the producers of every other line move first."""
+def write_sheet(file: Path, lines: int, sides: Mapping[str, Any], wave_size: int) -> None:
+    """What the owners would have filled in. The producers of every other line move first."""
     services = {
         f"{kind.name}-{line}": {
             "owner": f"team {kind.name}",
             "risk": 2 + line % 3,
             **({"consumes": [f"{kind.name}-{line}"], "idempotent": True} if kind.consumes else {}),
             **({"publishes": [kind.publishes] + ([LATER] if not kind.consumes else [])} if kind.publishes else {}),
-            **({"wave": 1} if not (kind.consumes or follows_plan) and moves_producers_first(line) else {}),
+            **({"wave": 1} if not kind.consumes and moves_producers_first(line) else {}),
         }
         for line in range(lines)
         for kind in KINDS

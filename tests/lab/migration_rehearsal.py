@@ -116,7 +116,6 @@ def move_fleet(
     wave_size: int,
     project: Path = PROJECT,
     rate: float = 0.5,
-    follows_plan: bool = False,
 ) -> tuple[list[str], Ledger]:
     """Rehearse with a fleet. `addresses`: of both clusters for services. `project`: has the target's environment, if it
     has one. `rate`: orders a second in a line. What the services log is in `services.log`.
@@ -124,7 +123,7 @@ def move_fleet(
     Returns what went wrong, and what the services saw.
     """
     sheet = directory / "migration.yaml"
-    write_sheet(sheet, lines, sides, wave_size, follows_plan=follows_plan)
+    write_sheet(sheet, lines, sides, wave_size)
     declare(broker_at(sides["source"]["management"], Credentials("guest", "guest")), lines)
     clients = [LineTables(line) for line in range(lines)]
     fleet = Fleet(clients, lambda side, name: user_url(addresses[side], name), rate)

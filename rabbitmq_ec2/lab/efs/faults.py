@@ -7,7 +7,6 @@ from pathlib import Path
 
 from rabbitmq_ec2.lab.efs import file_system
 from rabbitmq_ec2.lab.efs.injector import Mode
-from rabbitmq_ec2.lab.efs.power import no_lease_switch
 from rabbitmq_ec2.lab.efs.write_cache import KIND
 from rabbitmq_ec2.lab.mounts import mounts, unmount
 from rabbitmq_ec2.lab.paths import LabPaths
@@ -35,8 +34,8 @@ class NodeStorage:
         """Whether the file system that can fail is in the way."""
         return any(mount.place == self._directory and mount.kind == KIND for mount in mounts())
 
-    def interpose(self, *, lease: bool = True) -> None:
-        """Put it in the way. This counts from the node's next instance on. `lease`: locks outlive a power cut."""
+    def interpose(self) -> None:
+        """Put it in the way. This counts from the node's next instance on."""
         if self.can_fail:
             return
         # A new one each time: the directory of the last time may have been set aside, and its data with it.
@@ -46,9 +45,6 @@ class NodeStorage:
         run(["mount", "--make-private", behind])
         self._mode_file.parent.mkdir(exist_ok=True)
         self._mode_file.write_text(Mode.NORMAL)
-        no_lease_switch(self._mode_file).unlink(missing_ok=True)
-        if not lease:
-            no_lease_switch(self._mode_file).touch()
         log = self._paths.logs / f"efs-{self._node}.log"
         permitted = self._paths.efs_permitted(self._directory.relative_to(self._paths.efs).parts[0])
         process = spawn(

@@ -18,11 +18,6 @@ def off_switch(mode_file: Path) -> Path:
     return mode_file.with_suffix(".off")
 
 
-def no_lease_switch(mode_file: Path) -> Path:
-    """While this file exists, locks on that file system end with their host."""
-    return mode_file.with_suffix(".no-lease")
-
-
 @contextmanager
 def power_off(pids: Sequence[int], exports: str, *, lease: bool = True) -> Iterator[None]:
     """Kill a host's processes inside this block. Affects its mounts of `fuse.py`, except those below `exports`.
@@ -45,9 +40,8 @@ def power_off(pids: Sequence[int], exports: str, *, lease: bool = True) -> Itera
                 continue
             write_cache.drop(on_machine[mode_file])
 
-            if not no_lease_switch(mode_file).exists():
-                for path in filter(lambda one: one.is_relative_to(place), locked):
-                    _hold_lock(on_machine[mode_file] / path.relative_to(place))
+            for path in filter(lambda one: one.is_relative_to(place), locked):
+                _hold_lock(on_machine[mode_file] / path.relative_to(place))
     finally:
         for mode_file in mode_files.values():
             off_switch(mode_file).unlink(missing_ok=True)
