@@ -30,7 +30,7 @@ def _check(event: Event) -> None:
 
         # The stack never deletes an adopted file system, so leaving one loses nothing.
         if setting == EXISTING and value:
-            _reject_if_used(event["ResourceProperties"]["Nodes"], ids["Table"], value, wanted[setting])
+            _reject_if_used(event["ResourceProperties"]["Nodes"], ids["Table"], setting, value, wanted[setting])
             continue
 
         raise RejectedError(
@@ -39,10 +39,15 @@ def _check(event: Event) -> None:
             "no data yet can be deleted and deployed again: docs/operations.md#delete-a-cluster.",
         )
 
+    # An adopted file system can have another key than the secrets and the buckets, so only the last deployment tells.
+    key = event.get("OldResourceProperties", {}).get("Fixed", wanted)[KEY]
+    if wanted[EXISTING] and key != wanted[KEY]:
+        _reject_if_used(event["ResourceProperties"]["Nodes"], ids["Table"], KEY, key, wanted[KEY])
 
-def _reject_if_used(nodes: list[str], table: str, deployed: str, wanted: str) -> None:
+
+def _reject_if_used(nodes: list[str], table: str, setting: str, deployed: str, wanted: str) -> None:
     """A mistaken adoption can be corrected, unless a node has joined the cluster with that data or still could."""
-    refusal = f"The deployed storage cannot change {EXISTING} from {deployed} to {wanted or 'none'}"
+    refusal = f"The deployed storage cannot change {setting} from {deployed or 'none'} to {wanted or 'none'}"
 
     dynamodb = boto3.client("dynamodb")
     for node in nodes:
@@ -50,7 +55,7 @@ def _reject_if_used(nodes: list[str], table: str, deployed: str, wanted: str) ->
         if "member_since" in record.get("Item", {}):
             raise RejectedError(
                 f"{refusal}, because {node} has used that data",
-                "Revert the change. To use other data, delete the stacks and deploy again: docs/recovery.md.",
+                "Revert the change. To make it anyway, delete the stacks and deploy again: docs/recovery.md.",
             )
 
     pages = (

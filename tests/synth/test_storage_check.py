@@ -85,7 +85,17 @@ def test_an_adopted_file_system_keeps_its_access_points(account):
 
     for other in (None, {"file_system_id": first}, {"file_system_id": second, "directory": "/restored"}):
         assert f"efs.existing from {first}:/restored to" in rejection(account, efs={"existing": other})
-    assert account.deploy(kinds=["storage"], efs=adopted, kms_key_arn=new_key(account)) == "", "it replaces nothing"
+
+
+def test_the_key_beside_an_adopted_file_system_can_be_corrected_until_a_node_has_used_the_data(account):
+    account.settings["efs"]["existing"] = {"file_system_id": account.aws.efs.create_file_system()["FileSystemId"]}
+    key = new_key(account)
+    assert account.deploy(kinds=KINDS[:2]) == ""
+    assert account.deploy(kinds=["storage"], kms_key_arn=key) == ""
+
+    record_member(account)
+    assert f"kms_key_arn from {key} to none, because" in rejection(account, kms_key_arn=None)
+    assert account.deploy(kinds=["storage"], kms_key_arn=key, logs={"retention_days": 7}) == ""
 
 
 def test_an_adoption_can_be_corrected_until_a_node_has_used_the_data(account):
