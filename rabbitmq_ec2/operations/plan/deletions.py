@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from rabbitmq_ec2.cluster.applied_objects import Key
 from rabbitmq_ec2.cluster.broker import quoted
-from rabbitmq_ec2.cluster.limits import DISCARD
+from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DISCARD
 from rabbitmq_ec2.operations.plan.changes import changed_keys
 from rabbitmq_ec2.operations.plan.live import Live, Usage
 from rabbitmq_ec2.operations.plan.model import Effect, Loss
@@ -104,6 +104,13 @@ def _place(queue: Item) -> str:
     return f"{'stream' if queue['type'] == 'stream' else 'queue'} {queue['name']} in {queue['vhost']}"
 
 
+def _unless_kept(settings: Settings) -> str:
+    """The plugin keeps such letters only while the dead-letter queue is less than half full, so they count as lost."""
+    if settings.dead_end is None:
+        return ""
+    return f" (exchange {settings.dead_end} has no route, but {DEAD_LETTER} may keep them)"
+
+
 def _ttl(queue: Item, settings: Settings, usage: Usage | None, live: Live) -> Effect:
     """RabbitMQ gives a message its time of expiry when it arrives, so a backlog shows what awaits the next ones."""
     ttl = settings.limits["message-ttl"]
@@ -116,7 +123,7 @@ def _ttl(queue: Item, settings: Settings, usage: Usage | None, live: Live) -> Ef
         exchange = settings.exchange or "(default)"
         return effect(f"will dead-letter messages to exchange {exchange} after {duration(ttl)}")
 
-    rule = f"will delete messages that wait longer than {duration(ttl)}"
+    rule = f"will delete messages that wait longer than {duration(ttl)}{_unless_kept(settings)}"
     if usage is None:
         return effect(f"{rule}, and its backlog is unknown", "possible")
     if not usage.messages_ready:
@@ -171,7 +178,7 @@ def _length(queue: Item, limit: str, settings: Settings, usage: Usage | None) ->
 
     if deletes:
         when = ", at the latest when it next starts" if queue["type"] == "classic" else ""
-        yield effect(count, f", and will delete its oldest {amount}{when}", "expected")
+        yield effect(count, f", and will delete its oldest {amount}{when}{_unless_kept(settings)}", "expected")
     elif settings.exchange is None:
         yield effect(count, f", and will reject publishes until {amount} are consumed")
     else:

@@ -27,6 +27,8 @@ class Settings:
     a route."""
     rejects: bool
     """Whether a full queue refuses publishes, instead of dropping its oldest messages."""
+    dead_end: str | None
+    """Its own dead-letter exchange, if that has no route."""
 
 
 class Policies:
@@ -68,7 +70,8 @@ class Policies:
             rejects = rejects and not drops_head(dict(queue.get("arguments") or {}), regular, operator, QUORUM)
 
         exchange = self.exchange(queue["vhost"], {**policy, **own}, is_quorum=queue["type"] == "quorum")
-        return Settings(limits, exchange, rejects)
+        dead_end = forwarding_exchange({**policy, **own}) if exchange is None else None
+        return Settings(limits, exchange, rejects, dead_end)
 
     def exchange(self, vhost: str, definition: Mapping[str, Any], *, is_quorum: bool) -> str | None:
         """`Settings.exchange` of a queue with these settings."""

@@ -165,6 +165,16 @@ def test_what_a_new_policy_does_to_a_queue(broker, deployer, definition, statist
     assert bool(deployer.plan_without_broker(new).with_loss("possible")) != is_forwarded
 
 
+@pytest.mark.parametrize("limit", [{"message-ttl": 5}, {"max-length": 5, "overflow": "drop-head"}])
+@pytest.mark.parametrize("exchange", [{}, {"dead-letter-exchange": "mistyped"}])
+def test_a_loss_names_an_exchange_without_a_route(broker, deployer, limit, exchange):
+    deployer.carry_out(shop())
+    broker.use("shop/work", messages=7)
+
+    [loss] = deployer.plan(with_policy(limit | exchange)).with_loss("expected")
+    assert ("(exchange mistyped has no route, but dead-letter may keep them)" in loss.text) == bool(exchange)
+
+
 TTL = {"pattern": "", "definition": {"message-ttl": 5}}
 SHIELD = {"pattern": "^work$", "definition": {"delivery-limit": 5}, "priority": 1}
 RETRY = {"pattern": "^work$", "definition": {"message-ttl": 5, "dead-letter-exchange": "dead-letter"}}
