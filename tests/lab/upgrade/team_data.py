@@ -14,7 +14,8 @@ from messaging.testing.dynamodb import create_table
 from rabbitmq_ec2.cluster.held_dead_letters import held_dead_letters
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from tests.lab.amqp_client import connected, consume, publish
-from tests.lab.queues.test_queue_semantics import eventually, send
+from tests.lab.queues.test_declarations import spilling
+from tests.lab.queues.test_queue_semantics import declare, depth, drain, eventually, send
 from tests.lab.terminal import Terminal
 
 COUNT = 10
@@ -89,6 +90,23 @@ def own_dead_lettering(checkouts):
     for name in POLICIES:
         with administrator(lab) as channel:
             assert sorted(consume(channel, f"from-{name}", COUNT + 1)) == list(range(COUNT))
+
+
+@contextmanager
+def switched_queue(checkouts):
+    """Release 0.13 makes a queue with its own limit and exchange drop its head. It keeps its messages, and refuses."""
+    with administrator(checkouts.lab()) as channel:
+        channel.confirm_delivery()
+        declare(channel, "switched", spilling(channel, "switched"))
+        assert send(channel, "switched", COUNT) == COUNT
+        eventually(lambda: depth(channel, "switched.spill") == COUNT - 3)
+
+    yield
+
+    with administrator(checkouts.lab()) as channel:
+        channel.confirm_delivery()
+        assert drain(channel, "switched.spill") + drain(channel, "switched") == list(range(COUNT))
+        eventually(lambda: send(channel, "switched", COUNT) < COUNT, 120)
 
 
 @contextmanager

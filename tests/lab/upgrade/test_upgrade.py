@@ -28,6 +28,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.drill]
 
 NAME = "upgrade"
 RELEASES = os.environ.get("RELEASE", "").split() or ROLLING
+SWITCHES_QUEUES = "6e23a86b"
+"""Release 0.13, the only one whose queues drop their head because they have a limit and an exchange."""
 MESSAGES = 200
 DELAYS_SECONDS = range(5, 305, 5)
 """Due before, during and after the rolling update."""
@@ -181,6 +183,8 @@ def deployed_and_used(release, directory):
     uses = []
     if release[:7] in [one[:7] for one in ROLLING[-2:]]:
         uses += [team_data.earlier_backup, team_data.own_dead_lettering, team_data.shared_outbox]
+    if release[:7] == SWITCHES_QUEUES[:7]:
+        uses += [team_data.switched_queue]
     if release[:7] == ROLLING[-1][:7]:
         uses += [open_rotation, partial(migration_under_way, directory=directory)]
 
