@@ -22,7 +22,7 @@ features() ->
      {[safeguard_dead_letters, safeguard_workers], "Crashing dead-letter workers can stop dead-lettering for all teams."},
      {[safeguard_fields], "A message that another protocol cannot express closes that protocol's consumers."},
      {[safeguard_flow, safeguard_flow_amqp091, safeguard_flow_amqp10, safeguard_flow_direct, safeguard_flow_queues,
-       safeguard_flow_turns, safeguard_flow_window],
+       safeguard_flow_socket, safeguard_flow_turns, safeguard_flow_window],
       "Publishers of large messages can cause a memory alarm, and one busy quorum queue is slower."},
      {[safeguard_inheritance], "A policy without a dead-letter exchange makes its queues drop dead letters."},
      {[safeguard_leftovers], "After a partition, a deleted queue's clients on the returned node wait until they reconnect."},

@@ -2,7 +2,7 @@
 -module(safeguard_flow_amqp091).
 -export([process_frame/4]).
 
--internals([{control_throttle, 1}, {v1, connection}, {v1, connection_state}, {connection, vhost}]).
+-internals([{control_throttle, 1}, {v1, connection}, {v1, connection_state}, {v1, sock}, {connection, vhost}]).
 
 %% Keys of the process dictionary. ARRIVING has, by channel, the message that has a turn and is not complete yet.
 -define(SUM, flow_amqp091_sum).
@@ -21,7 +21,7 @@ process_frame(Process, {content_header, _, _, Size, Properties} = Frame, Number,
         follow(Number, #message{channel = Channel, bytes = Bytes, missing = Size}),
         Next
     else
-        _ -> Process(Frame, Number, Reader)
+        _ -> safeguard_flow_socket:unlock(), Process(Frame, Number, Reader)
     end;
 process_frame(Process, {content_body, Part} = Frame, Number, Reader) ->
     Next = Process(Frame, Number, Reader),
@@ -38,8 +38,10 @@ process_frame(Process, Frame, Number, Reader) ->
 take_turn(Channel, Bytes, Reader) ->
     case safeguard_flow:take_turn(field(connection, vhost, field(v1, connection, Reader)), Channel, Bytes) of
         go ->
+            safeguard_flow_socket:unlock(),
             Reader;
         wait ->
+            safeguard_flow_socket:lock(field(v1, sock, Reader)),
             [safeguard_flow_turns:give_back(Other) || _ := #message{channel = Other} <- arriving()],
             (safeguard_code:internal(rabbit_reader, {control_throttle, 1}))(Reader)
     end.

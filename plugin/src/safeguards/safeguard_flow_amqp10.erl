@@ -4,7 +4,8 @@
 -include_lib("amqp10_common/include/amqp10_framing.hrl").
 -export([handle_session_frame/4, handle_other/3]).
 
--internals([{v1, connection}, {v1, tracked_channels}, {v1, pending_recv}, {v1, heartbeater}, {v1, websocket}, {v1_connection, vhost}]).
+-internals([{v1, connection}, {v1, tracked_channels}, {v1, pending_recv}, {v1, heartbeater}, {v1, websocket}, {v1, sock},
+            {v1_connection, vhost}]).
 
 %% Keys of the process dictionary. PARTS has the bytes of the frames since the last complete message.
 -define(SUM, flow_amqp10_sum).
@@ -30,9 +31,10 @@ take_turn(Number, Bytes, Reader) ->
         ok = safeguard_flow_turns:handed_over(Session, Bytes, connection_pid),
 
         wait ?= safeguard_flow:take_turn(field(v1_connection, vhost, field(v1, connection, Reader)), Session, Bytes),
+        safeguard_flow_socket:lock(field(v1, sock, Reader)),
         set_paused(true, Reader)
     else
-        _ -> Reader
+        _ -> safeguard_flow_socket:unlock(), Reader
     end.
 
 -spec handle_other(fun(), term(), tuple()) -> tuple() | stop.

@@ -2,12 +2,15 @@
 
 import random
 import socket
+import ssl
 import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from unittest import mock
 
 import pytest
+import trustme
 from pika.exceptions import NackError
 
 from rabbitmq_ec2.loadtest.fast_amqp import Address, Publisher
@@ -35,6 +38,9 @@ TAKEN_PLACES = """length([Pid || [Pid] <- ets:match(plugin_parts, {{safeguard_fl
                                  is_process_alive(Pid)])."""
 BLOCKED_CHANNELS = """length([Pid || Pid <- rabbit_channel:list_local(),
     {_, [_ | _]} <- [process_info(Pid, {dictionary, credit_blocked})]])."""
+LOCKED_BUFFERS = """length([Port || Port <- erlang:ports(), erlang:port_info(Port, name) =:= {name, "tcp_inet"},
+    {ok, [{raw, _, _, <<2:32/native>>}]} <- [inet:getopts(Port, [{raw, 1, 72, 4}])]])."""
+"""The sockets whose SO_BUF_LOCK is SOCK_RCVBUF_LOCK."""
 
 
 @pytest.fixture(scope="module")
@@ -128,6 +134,39 @@ def test_a_publisher_waits_for_a_queue_that_does_not_answer_and_loses_nothing(te
             assert settled(sent) <= OF_PUBLISHER + SLACK
 
         eventually(lambda: depth(channel, queue) == 40)
+
+
+@pytest.mark.parametrize("following", [b"small", BODY], ids=len)
+@pytest.mark.parametrize("protocol", ["amqp091", "amqp10"])
+def test_a_receive_buffer_is_locked_only_while_its_connection_has_to_wait(team, channel, queue, protocol, following):
+    with publishers(team, channel, queue, protocol) as start:
+        with silent(team.broker, team.name, queue):
+            start(OF_PUBLISHER + 1)
+            eventually(lambda: number(team.broker, LOCKED_BUFFERS) == 1)
+        eventually(lambda: depth(channel, queue) == OF_PUBLISHER + 1)
+
+        start(1, following)
+        eventually(lambda: depth(channel, queue) == OF_PUBLISHER + 2)
+        assert number(team.broker, LOCKED_BUFFERS) == 0
+
+
+def test_a_receive_buffer_is_locked_below_tls_too(team, channel, queue):
+    authority = trustme.CA()
+    authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(team.broker.root / "srv/flow.pem")
+    listen = 'rabbit_networking:start_ssl_listener({"127.0.0.1", 0}, [{certfile, "/srv/flow.pem"}], 1)'
+    ports = "[Port || _ := #{port := Port, transport := ranch_ssl} <- ranch:info()]"
+    port = number(team.broker, f"{{ok, _}} = application:ensure_all_started(ssl), ok = {listen}, hd({ports}).")
+
+    context = ssl.create_default_context(cadata=authority.cert_pem.bytes().decode())
+    secured = context.wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="localhost")
+
+    with mock.patch("socket.create_connection", return_value=secured), Amqp091(port, team.name) as client:
+        client.produce("", queue, b"first", {})
+        with in_background([client]) as start:
+            with silent(team.broker, team.name, queue):
+                start(sender("amqp091", client, queue), 10)
+                eventually(lambda: number(team.broker, LOCKED_BUFFERS) == 1)
+            eventually(lambda: depth(channel, queue) == 11)
 
 
 def test_messages_below_a_turns_size_count_together(team, channel, queue):
