@@ -33,6 +33,8 @@ from rabbitmq_ec2.settings.load import load_environment
 HEALTHY_SECONDS = 300.0
 """How long a cluster may take to become healthy after a power cut."""
 
+MEASUREMENTS = ("publishing", "lateness", "on_time", "losses", "many")
+
 COUNTERS = "cat /proc/$(pgrep -o beam.smp)/io"
 
 
@@ -93,6 +95,16 @@ class Benchmark:
         burst = self._run(Load("benchmark-burst", count, (0.0, 0.0), due=(at, at + 1)))
         self._row(f"{count:,} due within one second arrive within", f"{burst.arrived_seconds:.1f} s", "2 s")
 
+    def on_time(self) -> None:
+        """Raises the rate until the publisher falls behind, or a hundredth of the messages is a second late."""
+        for rate in range(1000, 20_001, 1000):
+            steady = self._run(Load("benchmark-on-time", self._count(45 * rate), (5.0, 15.0), rate=rate))
+            late = " / ".join(f"{steady.late_ms(part):.0f}" for part in (0.5, 0.99, 1))
+            self._row(f"late at {steady.rate:,.0f} a second: p50, p99, max", f"{late} ms, {steady.lost} lost")
+
+            if steady.rate < 0.95 * rate or steady.late_ms(0.99) > 1000:
+                return
+
     def losses(self) -> None:
         """Power cuts of one and of two nodes, then a roll."""
         count = self._count(100_000)
@@ -121,14 +133,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--env", default="local")
     parser.add_argument("--quick", action="store_true")
-    parser.add_argument("--only", choices=["publishing", "lateness", "losses", "many"], action="append")
+    parser.add_argument("--only", choices=MEASUREMENTS, action="append")
     parser.add_argument("--case", choices=CASES, action="append", help="of `many`, after its baseline")
     parser.add_argument("--part", type=float, default=1, help="share of the messages")
     arguments = parser.parse_args()
     deployment = Deployment(load_environment(arguments.env))
     with tempfile.TemporaryDirectory() as logs, WatchedCluster(deployment, Path(logs)) as cluster:
         benchmark = Benchmark(cluster, 0.05 if arguments.quick else arguments.part, arguments.case or CASES)
-        for name in arguments.only or ("publishing", "lateness", "losses", "many"):
+        for name in arguments.only or MEASUREMENTS:
             getattr(benchmark, name)()
         Console(highlight=False).print(benchmark.table)
 

@@ -26,6 +26,9 @@ PUBLISHERS, SECONDS, QUIET_LIMIT_SECONDS = 500, 20, 120
 SETTLED_SECONDS, BACKLOG_LIMIT_SECONDS = 10, 600
 """After a flood, for how long the queue's length must stay the same, and by when."""
 
+SEND_BUFFER = 65536
+"""Bytes. The publishers share the brokers' kernel, whose memory for TCP their default buffers would use up."""
+
 VHOST, QUEUE, QUIET = "benchmark-flood", "flooded", "benchmark-quiet"
 
 AWAIT_SEGMENT_WRITERS = (
@@ -52,6 +55,7 @@ class Flooder(Connection):
 
     def flood(self, message: bytes, stop: Event) -> None:
         self.limit(1)
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # drop what is unsent
 
         rest = memoryview(message)

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import tempfile
+from argparse import ArgumentTypeError
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -67,6 +68,12 @@ class Cluster:
     def flushes(self) -> int:
         """How often the first broker's write-ahead log of the quorum queues has been full."""
         return max(int(file.stem) for file in (self.brokers.root / "srv/1/data").glob("*/quorum/*/*.wal")) - 1
+
+
+def checkout_at(argument: str) -> Path:
+    if not Path(argument, "plugin/src").is_dir():
+        raise ArgumentTypeError(f"{argument} has no plugin/src; give the root of a clone")
+    return Path(argument)
 
 
 def _descendants(pid: int) -> Iterator[Path]:

@@ -1,6 +1,6 @@
 """What one team's 500 publishers do to another team's confirms, and to the brokers' memory.
 
-    RABBITMQ=4.4.2 python -m benchmarks.plain_flood [--size BYTES] [--confirms] [--stock]
+    RABBITMQ=4.4.2 python -m benchmarks.plain_flood [--size BYTES] [--confirms] [--stock | --checkout PATH]
 
 It starts three plain brokers on the local disk, with TLS between them and the memory limit of a 4 GiB instance.
 It needs root and up to 12 GiB of memory, but no deployed lab, and takes about two minutes.
@@ -26,7 +26,7 @@ from benchmarks.floods import (
     frames,
     slowest_confirm,
 )
-from benchmarks.plain_clusters import NODES, Cluster, plain_cluster
+from benchmarks.plain_clusters import NODES, Cluster, checkout_at, plain_cluster
 from benchmarks.progress import say
 from tests.lab.deployed import PROJECT
 
@@ -88,13 +88,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--size", type=int, default=1024**2, metavar="BYTES", help="of a message; by default 1 MiB")
     parser.add_argument("--confirms", action="store_true", help="the publishers ask for confirms, but await none")
-    parser.add_argument("--stock", action="store_true", help="flood stock RabbitMQ instead")
+    other = parser.add_mutually_exclusive_group()
+    other.add_argument("--stock", action="store_true", help="flood stock RabbitMQ instead")
+    other.add_argument(
+        "--checkout", type=checkout_at, default=PROJECT, metavar="PATH", help="flood that clone's plugin"
+    )
     arguments = parser.parse_args()
 
     if not 1 <= arguments.size <= LARGEST:
         parser.error(f"--size must be from 1 to {LARGEST}")
 
-    with plain_cluster(1, None if arguments.stock else PROJECT) as cluster:
+    with plain_cluster(1, None if arguments.stock else arguments.checkout) as cluster:
         flood(cluster, arguments.size, confirms=arguments.confirms)
 
 

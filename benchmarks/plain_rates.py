@@ -16,11 +16,10 @@ import time
 from collections import defaultdict
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import astuple, dataclass
-from pathlib import Path
 
 from pika import spec
 
-from benchmarks.plain_clusters import NODES, Cluster, plain_cluster
+from benchmarks.plain_clusters import NODES, Cluster, checkout_at, plain_cluster
 from benchmarks.progress import say
 from benchmarks.ratios import paired_ratio
 from benchmarks.stock_brokers import OURS
@@ -153,13 +152,11 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=6, help="four times as many halve a ratio's interval")
     parser.add_argument("--seconds", type=float, default=16, help="of publishing in each run")
     parser.add_argument("--load", choices=list(LOADS), action="append", help="repeatable; by default one and three")
-    parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="compare with its plugin instead of stock")
+    parser.add_argument("--baseline", type=checkout_at, metavar="CHECKOUT", help="compare with its plugin, not stock")
     arguments = parser.parse_args()
 
     if arguments.rounds < 1 or arguments.seconds <= 0:
         parser.error("--rounds and --seconds must be above 0")
-    if arguments.baseline and not (arguments.baseline / "plugin/src").is_dir():
-        parser.error(f"--baseline: {arguments.baseline} has no plugin/src; give the root of a clone")
 
     with plain_cluster(1, arguments.baseline) as baseline, plain_cluster(2, PROJECT) as ours:
         clusters = {"baseline" if arguments.baseline else "stock": baseline, OURS: ours}
