@@ -28,7 +28,7 @@ Services = dict[str, dict[str, Any]]
 
 
 def services_of(factor: int) -> Services:
-    """The sheet's section `services`."""
+    """The migration file's section `services`."""
     return {
         f"service{number}": {
             "owner": f"team{number % (TEAMS * factor)}",

@@ -61,7 +61,7 @@ def init(
         float, typer.Option(min=0, help="Minutes to observe. A full working day finds more services.")
     ] = 10,
 ) -> None:
-    """Draft the sheet from the source's connections, consumers and publishers. Read-only."""
+    """Draft the migration file from the source's connections, consumers and publishers. Read-only."""
     if sheet.exists():
         remedy = "Give another name with --sheet, or remove it."
         raise OperationError(f"{sheet} already exists", remedy, ExitCode.REFUSED)
@@ -85,7 +85,7 @@ def init(
 
 @command(migrate_commands)
 def preflight(sheet: Sheet = SHEET, as_json: Json = False) -> None:
-    """Check both clusters and the sheet. Exit code 0: go, 1: no go, 6: needs manual review.
+    """Check both clusters and the migration file. Exit code 0: go, 1: no go, 6: needs manual review.
 
     Sends one test message from the source to the target to check connectivity.
     """
@@ -143,7 +143,7 @@ for wave_command in _WAVE_COMMANDS:
 
 @command(migrate_commands)
 def takeover(sheet: Sheet = SHEET, yes: Yes = False) -> None:
-    """End an abandoned migration that uses one of the sheet's clusters. Its messages stay where they are.
+    """End an abandoned migration that uses one of the migration file's clusters. Its messages stay where they are.
 
     Use it only if that migration can be neither finished nor aborted with its own sheet.
     """
@@ -164,7 +164,7 @@ def takeover(sheet: Sheet = SHEET, yes: Yes = False) -> None:
 
 @migrate_commands.command()
 def schema() -> None:
-    """Print the JSON Schema of a sheet, for completion and validation in editors."""
+    """Print the JSON Schema of a migration file, for completion and validation in editors."""
     print(schema_text(), end="")
 
 

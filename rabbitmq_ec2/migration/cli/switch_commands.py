@@ -36,7 +36,7 @@ shovel = typer.Typer(
 )
 plugins = typer.Typer(name="plugins", no_args_is_help=True, help="The federation and shovel plugins on the target.")
 
-Sheet = Annotated[Path, typer.Option("--sheet", help="The migration sheet (YAML).")]
+Sheet = Annotated[Path, typer.Option("--sheet", help="The migration file (YAML).")]
 Ignore = Annotated[
     list[str] | None,
     typer.Option(
@@ -92,7 +92,7 @@ def plugins_off(sheet: Sheet = SHEET) -> None:
 
 @command(federate, "on")
 def federate_on(sheet: Sheet = SHEET) -> None:
-    """Federate the sheet's exchanges, except those whose copies would do harm. Run it again after bindings change."""
+    """Federate the services' exchanges, except those whose copies would do harm. Run it again after bindings change."""
     migration, sides = open_sheet(sheet)
     Claim(migration, sides).take()
     Federation(migration, sides, progress_to(False)).on()
@@ -224,7 +224,8 @@ def _described(state: State) -> str:
 
     if state.publishers:
         summary += (
-            f"\nwaiting for clients that publish on the source and are not in the sheet: {named(state.publishers)}. "
+            f"\nwaiting for clients that publish on the source and are not in the migration file: "
+            f"{named(state.publishers)}. "
             "Move or stop them. If one's messages are not needed, pass its name or user to --ignore."
         )
     for relay in state.relays:

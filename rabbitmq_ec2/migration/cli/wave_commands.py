@@ -265,7 +265,8 @@ def _require_no_loss(migration: Migration, sides: Sides, who: str, among: Collec
 
 def _known(migration: Migration, absent: list[str] | None) -> list[str]:
     for name in sorted(set(absent or ()) - migration.services.keys()):
-        console.print(f"warning: --absent {name} has no effect, because the sheet has no such service", soft_wrap=True)
+        reason = "the migration file has no such service"
+        console.print(f"warning: --absent {name} has no effect, because {reason}", soft_wrap=True)
     return absent or []
 
 

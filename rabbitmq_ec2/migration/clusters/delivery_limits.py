@@ -26,7 +26,7 @@ LIFTED = 2**53 - 1
 REMEDY = (
     "Move its publishers in the same wave, and its consumers once it is empty. Or, if the limit is above 0, make sure "
     "that the other cluster has room for its messages and accepts their size, and list the queue under "
-    "`shovel_despite_limit` in the sheet."
+    "`shovel_despite_limit` in the migration file."
 )
 
 _KEY = "delivery-limit"
@@ -71,7 +71,10 @@ def fixed_limit_obstacle(migration: Migration, queue: Queue, *, refusals_count: 
     """Why even a shovel that never reconnects could cost this queue messages. Empty if it may have one."""
     limit = fixed_limit(queue)
     if limit == 0:
-        return "its argument x-delivery-limit 0 would drop what a stopping shovel holds, which the sheet cannot allow"
+        return (
+            "its argument x-delivery-limit 0 would drop what a stopping shovel holds, "
+            "which the migration file cannot allow"
+        )
     if limit is None or queue.name in migration.shovel_despite_limit or not refusals_count:
         return ""
 

@@ -127,10 +127,10 @@ class _Routes:
             return
 
         if place not in self._consumers:
-            yield f"queue {place[1]} would get duplicates, and no service of the sheet consumes it"
+            yield f"queue {place[1]} would get duplicates, and no service of the migration file consumes it"
         for name in self._consumers.get(place, ()):
             if not self._services[name].idempotent:
-                yield f"{name} would get duplicates, and the sheet does not say that it is idempotent"
+                yield f"{name} would get duplicates, and the migration file does not say that it is idempotent"
 
     def _settings(self, item: Item) -> dict[str, Any]:
         """The policy and arguments of a queue or exchange, as policy keys."""

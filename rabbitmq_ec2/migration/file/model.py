@@ -96,7 +96,7 @@ class Service(Section):
 
 
 class Migration(Section):
-    """The whole sheet."""
+    """The whole migration file."""
 
     synonyms = {"battery_size": "wave_size"}
 

@@ -147,7 +147,8 @@ def waiting_rooms(case: Case) -> Iterator[Finding]:
         count = queue.get("messages", 0)
         text = f"{count} messages wait in queue {queue['name']} in {queue['vhost']} until they expire"
         if seconds > case.migration.longest_delay_hours * 3600 + 1:
-            text += f", for up to {seconds / 3600:g} hours; the sheet says {case.migration.longest_delay_hours:g}"
+            text += f", for up to {seconds / 3600:g} hours; "
+            text += f"the migration file says {case.migration.longest_delay_hours:g}"
             yield Finding("no-go", SOURCE, text, "Correct `longest_delay_hours`: the shovels would end too early.")
         elif count:
             text += f", for up to {seconds:g} s"
@@ -165,7 +166,7 @@ def delayed_messages(case: Case) -> Iterator[Finding]:
             if latest := exchange.get("last_delayed_at"):
                 text += f", the last until {datetime.fromtimestamp(latest / 1000, UTC):%Y-%m-%d %H:%M} UTC"
             remedy = (
-                "Keep the source and its shovels for the longest delay. The sheet says "
+                "Keep the source and its shovels for the longest delay. The migration file says "
                 f"{case.migration.longest_delay_hours:g} hours; confirm that with the publishers' owners."
             )
             yield Finding("note", SOURCE, text, remedy)
@@ -218,14 +219,14 @@ def roles(case: Case) -> Iterator[Finding]:
         for names in sorted({tuple(candidates(consumer, sheet)) for consumer in consumers if not consumer.is_relay}):
             is_listed = any(place[1] in sheet[name].consumes for name in names)
             if names and not is_listed and place not in short_lived:
-                text = f"{' or '.join(names)} consumes {place[1]}, and the sheet does not say so"
+                text = f"{' or '.join(names)} consumes {place[1]}, and the migration file does not say so"
                 yield Finding("no-go", who(names), text, "Add it to `consumes`: no other queue is fed and watched.")
 
     addresses = {connection.address for connection in case.publishers}
     publishers = [connection for connection in case.source.connections if connection.address in addresses]
     for names in sorted({tuple(candidates(connection, sheet)) for connection in publishers}):
         if names and not any(sheet[name].publishes for name in names):
-            text = f"{' or '.join(names)} has published, and the sheet names no exchange"
+            text = f"{' or '.join(names)} has published, and the migration file names no exchange"
             yield Finding("unknown", who(names), text, "Add it to `publishes`, unless it only answers requests.")
 
     yield from shared_users(case.migration, case.plan, case.source)
@@ -243,28 +244,34 @@ def services(case: Case) -> Iterator[Finding]:
                 continue  # it has another name after each restart
             if place not in case.source.messages:
                 yield Finding(
-                    "no-go", service.owner, f"{name} consumes {queue}, which the source lacks", "Correct the sheet."
+                    "no-go",
+                    service.owner,
+                    f"{name} consumes {queue}, which the source lacks",
+                    "Correct the migration file.",
                 )
             elif not case.source.consumers.get(place) and not case.target.consumers.get(place):
-                text = f"nobody consumes {queue} at the moment, and the sheet says that {name} does"
+                text = f"nobody consumes {queue} at the moment, and the migration file says that {name} does"
                 yield Finding("unknown", service.owner, text, "Ask whether it is a job that runs at other times.")
         for exchange in service.publishes:
             if (service.vhost, exchange) not in known and not exchange.startswith("amq."):
                 text = f"{name} publishes to {exchange}, which the source lacks"
-                yield Finding("no-go", service.owner, text, "Correct the sheet.")
+                yield Finding("no-go", service.owner, text, "Correct the migration file.")
         if name not in connected:
             text = f"no connection of {name} was identified by name or user"
             remedy = (
-                "Give `connection` or `user` in the sheet. Is it a job that runs at other times? Then `run --absent`."
+                "Give `connection` or `user` in the migration file. "
+                "Is it a job that runs at other times? Then `run --absent`."
             )
             yield Finding("unknown", service.owner, text, remedy)
     sheet = case.migration.services
     for stranger, queues in sorted(strangers(case.migration.queues(), sheet, case.source).items()):
         consumes = f", which consumes {named(queues)}," if queues else ""
-        text = f"{stranger}{consumes} is connected to the source, but is not in the sheet"
-        yield Finding("unknown", SOURCE, text, "Add it to the sheet, or stop it: it would be left behind.")
+        text = f"{stranger}{consumes} is connected to the source, but is not in the migration file"
+        yield Finding("unknown", SOURCE, text, "Add it to the migration file, or stop it: it would be left behind.")
     for text in too_early(case.plan, feeds(case.definitions["bindings"])):
-        remedy = "Change `wave` in the sheet. Else these messages wait on the target until their consumers come."
+        remedy = (
+            "Change `wave` in the migration file. Else these messages wait on the target until their consumers come."
+        )
         yield Finding("unknown", "the war room", text, remedy)
 
 

@@ -23,7 +23,7 @@ _STEPS: dict[Kind, str] = {
     "target.",
 }
 
-_SAME_WAVE = "give both ends the same `wave` in the sheet"
+_SAME_WAVE = "give both ends the same `wave` in the migration file"
 
 
 def unmovable_queues(case: Case) -> Iterator[Finding]:
@@ -54,7 +54,7 @@ def direct_replies(case: Case) -> Iterator[Finding]:
 
 def _placement(case: Case, tie: Tie) -> str:
     if not (tie.readers and tie.writers):
-        return f"The sheet does not show who {'publishes to' if tie.readers else 'reads'} it: {_SAME_WAVE}."
+        return f"The migration file does not show who {'publishes to' if tie.readers else 'reads'} it: {_SAME_WAVE}."
 
     numbers = {name: wave.number for wave in case.plan for name in wave.services if name in tie.services}
     if len(set(numbers.values())) == 1:

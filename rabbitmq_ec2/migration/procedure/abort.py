@@ -51,8 +51,8 @@ def unlisted_publishers(migration: Migration, sides: Sides, kept: Collection[str
     if not publishers:
         return []
     return [
-        f"clients that are not in the sheet still publish on the target: {named(publishers)}. Point them at the "
-        "source. If one belongs on the target, pass its name or user to --keep"
+        f"clients that are not in the migration file still publish on the target: {named(publishers)}. "
+        "Point them at the source. If one belongs on the target, pass its name or user to --keep"
     ]
 
 

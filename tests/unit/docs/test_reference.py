@@ -30,7 +30,7 @@ def test_every_command_names_all_its_options(pages):
 
     assert ("migrate shovel on", "--sheet") in expected
     assert [(path, name) for path, name in expected if not re.search(rf"{name}[ `,]", sections[path])] == []
-    assert pages["cli.md"].count("The migration sheet (YAML).") == 1
+    assert pages["cli.md"].count("The migration file (YAML).") == 1
 
 
 @pytest.mark.parametrize(("page", "model"), [("configuration.md", Environment), ("migration.md", Migration)])

@@ -291,7 +291,7 @@ def test_a_shovel_is_drained_only_if_its_delivery_limit_was_checked(is_of_0_8):
 
 def test_the_sheet_cannot_allow_a_shovel_under_a_limit_of_zero():
     pair = moved("4.3.5", {"shovel_despite_limit": ("q",)}, type="quorum", arguments={"x-delivery-limit": 0})
-    assert "the sheet cannot allow" in pair.follow()
+    assert "the migration file cannot allow" in pair.follow()
     assert "Or, if the limit is above 0," in pair.follow()
     assert pair.shovels() == []
 
