@@ -6,7 +6,7 @@ the ledger keeps what each queue held when it was last seen, and the counts that
 
 import json
 from collections.abc import Collection, Mapping
-from dataclasses import astuple, dataclass, replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from hashlib import sha256
@@ -26,6 +26,8 @@ EXPIRED = "target expired "
 """The prefix of the ledger entry for a queue that has expired with its backlog."""
 
 _SEEN = "target seen "
+_STORED = ("vhost", "name", "is_marked", "is_in_use", "has_backlog", "published", "shoveled", "shovel_channels")
+"""The fields in an entry with the prefix _SEEN. Earlier releases read them by position, so others need a new prefix."""
 
 _STATISTICS_LAG = timedelta(seconds=15)
 """A quorum queue's length can be 10 s older than the counts of what it has received."""
@@ -51,7 +53,12 @@ class _Sighting:
     @property
     def entry(self) -> str:
         """Its entry in the ledger."""
-        return _SEEN + json.dumps(astuple(self))
+        return _SEEN + json.dumps([getattr(self, name) for name in _STORED])
+
+    @classmethod
+    def of(cls, entry: str) -> _Sighting:
+        """The inverse of `entry`."""
+        return cls(**dict(zip(_STORED, json.loads(entry.removeprefix(_SEEN)), strict=True)))
 
 
 class TargetExpiry:
@@ -88,7 +95,8 @@ class TargetExpiry:
         for place in expiring - (unknown - gone):
             has_shovel = Shovel(*place, "forward") in shovels
             sighting = _Sighting(
-                *place,
+                vhost=place[0],
+                name=place[1],
                 is_marked=place in marked,
                 is_in_use=place in in_use,
                 has_backlog=bool(target.messages[place]) and place not in only_copies,
@@ -157,7 +165,7 @@ class TargetExpiry:
         return published(self._sides.target, target, vhost, exchanges)
 
     def _sightings(self, entries: Mapping[str, datetime]) -> dict[Place, _Sighting]:
-        found = (_Sighting(*json.loads(entry.removeprefix(_SEEN))) for entry in entries if entry.startswith(_SEEN))
+        found = (_Sighting.of(entry) for entry in entries if entry.startswith(_SEEN))
         listed = self._migration.queues()
         return {(one.vhost, one.name): one for one in found if (one.vhost, one.name) in listed}
 

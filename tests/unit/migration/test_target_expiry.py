@@ -55,6 +55,14 @@ def pair(monkeypatch):
     return pair
 
 
+def test_a_sighting_is_stored_as_release_0_13_stores_it():
+    entry = 'target seen ["/", "q", true, false, false, 7, null, "ab"]'
+    flags = {"is_marked": True, "is_in_use": False, "has_backlog": False}
+    sighting = target_expiry._Sighting(vhost="/", name="q", published=7, shoveled=None, shovel_channels="ab", **flags)
+
+    assert (sighting.entry, target_expiry._Sighting.of(entry)) == (entry, sighting)
+
+
 @pytest.mark.parametrize("expired", ["q", LINK])
 @pytest.mark.parametrize("command", ["verify", "back 1", "abort"])
 def test_the_command_fails_until_the_loss_is_accepted(pair, command, expired):
