@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, dataclass, field
 from operator import itemgetter
 from typing import Any
 
@@ -29,6 +29,16 @@ from rabbitmq_ec2.node.metrics.rotations import Rotations
 from rabbitmq_ec2.node.metrics.teams import TeamFaults
 
 
+@dataclass(frozen=True)
+class _Members:
+    """The state of the queues' members, as far as it can be seen without asking each queue for its log."""
+
+    values: Values = field(default_factory=dict)
+    is_fully_replicated: bool = False
+    hung: Sequence[str] = ()
+    replace_first: Sequence[str] = ()
+
+
 class CommonMetrics:
     """The values of names.OF_CLUSTER. What cannot be known at the moment is left out."""
 
@@ -39,8 +49,6 @@ class CommonMetrics:
         self._started_at = host.clock.stamp()
         self._led: Sequence[QueueSize] = ()
         self._fullest: Sequence[dict[str, Any]] = ()
-        self._hung: Sequence[str] = ()
-        self._replace_first: Sequence[str] = ()
         self._declared: Declarations | None = None
 
     def read(self) -> tuple[Values, Sequence[float]]:
@@ -51,7 +59,12 @@ class CommonMetrics:
             self._host.task_failures.tolerate(error)
             queues = []
         self._led = queues
-        values = {**self._sizes(queues), **self._members(), names.QUEUES: float(len(queues))}
+        sizes = self._sizes(queues)
+        members = self._members()
+        if members.is_fully_replicated:
+            self._replicated_at = self._host.clock.stamp()
+
+        values = {**sizes, **members.values, names.QUEUES: float(len(queues))}
         values.update(backup_overdue(self._host, self._started_at))
         values.update(self._lock())
         values.update(self._teams.read())
@@ -59,7 +72,7 @@ class CommonMetrics:
         unfinished = self._rotations.unfinished()
         values[names.UNFINISHED_ROTATIONS] = float(len(unfinished))
         ranked = [queue for queue in queues if not queue.name.startswith(DELAYED)]
-        reports = self._exchange(ranked, unfinished)
+        reports = self._exchange(ranked, unfinished, members)
         self._replicated_at = max(report.whole_at for report in reports)
         if self._replicated_at:  # else the first deployment goes on, and says itself what is missing
             values[names.DEGRADED_TIME] = self._age(self._replicated_at)
@@ -93,11 +106,9 @@ class CommonMetrics:
         self._fullest = fullest_queues(queues, declared)
         return {names.FULLEST_QUEUE: self._fullest[0]["percent"] if self._fullest else 0.0, **held}
 
-    def _members(self) -> Values:
-        """Also notes whether the cluster is healthy, as far as can be seen without asking each queue for its log."""
+    def _members(self) -> _Members:
+        """Empty while the broker does not answer."""
         nodes = self._host.cluster.node_names
-        self._hung = ()
-        self._replace_first = ()
         try:
             broker = self._host.broker("administrator")
             missing = missing_nodes(nodes, broker.running_nodes())
@@ -112,21 +123,22 @@ class CommonMetrics:
             if crashed:
                 without_leader = broker.without_leader(self._host.member, all_run=not missing, but=crashed)
                 without_member = broker.without_member(but=crashed)
-            if hung and not broker.without_member(but=crashed | hung.keys()):
-                self._hung = sorted(name for _, name in hung)[:MAX_HUNG_NAMES]
+            are_only_hung = bool(hung) and not broker.without_member(but=crashed | hung.keys())
         except NotYet as error:
             self._host.task_failures.tolerate(error)
-            return {}
+            return _Members()
 
-        self._replace_first = sorted({node for key in still_working for node in hung[key]})
-
-        if not (without_leader or without_member or missing):
-            self._replicated_at = self._host.clock.stamp()
-        return {
+        values = {
             names.WITHOUT_LEADER: float(len(without_leader)),
             names.WITHOUT_MEMBER: float(len(without_member)),
             names.CRASHED: float(len(crashed | hung.keys())),
         }
+        return _Members(
+            values,
+            is_fully_replicated=not (without_leader or without_member or missing),
+            hung=sorted(name for _, name in hung)[:MAX_HUNG_NAMES] if are_only_hung else (),
+            replace_first=sorted({node for key in still_working for node in hung[key]}),
+        )
 
     def _lock(self) -> Values:
         """A drain request expires by itself, and stays in the table until somebody needs the lock."""
@@ -137,7 +149,7 @@ class CommonMetrics:
             return {}
         return {names.LOCK_TIME: max(0.0, self._age(lock.acquired_at)) if lock and not lock.is_request else 0.0}
 
-    def _exchange(self, queues: Sequence[QueueSize], unfinished: Sequence[str]) -> list[QueueReport]:
+    def _exchange(self, queues: Sequence[QueueSize], unfinished: Sequence[str], members: _Members) -> list[QueueReport]:
         """Store this node's report; returns it and those of the others."""
         host, table = self._host, self._host.table
         sizes = [{"vhost": queue.vhost, "name": queue.name, "messages": queue.messages} for queue in queues]
@@ -148,8 +160,8 @@ class CommonMetrics:
             longest,
             unfinished,
             self._teams.stopped,
-            self._hung,
-            self._replace_first,
+            members.hung,
+            members.replace_first,
             fullest=self._fullest,
             rotation_blocks_joining=self._rotations.blocks_joining,
         )
