@@ -12,6 +12,10 @@
 
 %% Lines an hour for each of the allowances in key/1. That is about 20 MB, as for the node's other logs (budget.py).
 -define(HOURLY, 100000).
+%% The same for a client's temporary queues, of which it may delete one for each request. That is about 20 kB.
+-define(HOURLY_TEMPORARY, 100).
+%% The fields that stay in a line with a sum.
+-define(SUMMED_BY, [action, kind, vhost, user, temporary]).
 %% Milliseconds between the lines that have sums.
 -define(SUMS_EVERY, 5000).
 %% Together they bound the disk space at about 200 MB, and with it the backlog while CloudWatch Logs is unreachable.
@@ -27,9 +31,10 @@ start_link() -> gen_server:start_link({local, ?SERVER}, ?MODULE, [], []).
 -spec write(plugin_audit:details()) -> ok.
 write(Fields) ->
     Used = {used, hour(), key(Fields)},
+    Allowance = case Fields of #{temporary := true} -> ?HOURLY_TEMPORARY; _ -> ?HOURLY end,
     try ets:update_counter(?MODULE, Used, 1, {Used, 0}) of
-        Lines when Lines =< ?HOURLY -> gen_server:cast(?SERVER, {os:system_time(millisecond), audit_line:format(Fields)});
-        _ -> sum(maps:with([action, kind, vhost, user], Fields), maps:get(count, Fields, 0), 1)
+        Lines when Lines =< Allowance -> gen_server:cast(?SERVER, {os:system_time(millisecond), audit_line:format(Fields)});
+        _ -> sum(maps:with(?SUMMED_BY, Fields), maps:get(count, Fields, 0), 1)
     catch error:badarg -> divert(audit_line:format(Fields)) % this process is not running
     end.
 
@@ -39,8 +44,12 @@ add(Fields, Count) ->
     catch error:badarg -> write(Fields#{count => Count})
     end.
 
-%% A flood uses up only its own allowance, and one of empty queues cannot hide the deletion of a full one.
-key(Fields) -> {maps:with([action, kind, vhost, user], Fields), maps:get(count, Fields, 0) > 0}.
+%% A flood uses up only its own allowance, and one of small counts cannot hide an action with a larger one.
+key(Fields) -> {maps:with(?SUMMED_BY, Fields), digits(maps:get(count, Fields, unknown))}.
+
+digits(unknown) -> unknown;
+digits(0) -> 0;
+digits(Count) -> 1 + digits(Count div 10).
 
 sum(Fields, Count, Omitted) ->
     _ = ets:update_counter(?MODULE, {sum, Fields}, [{2, Count}, {3, Omitted}], {{sum, Fields}, 0, 0}),

@@ -2,36 +2,81 @@
 -module(audit_queues).
 -export([purge/2, delete/5, is_temporary/1]).
 
--spec purge(fun(), amqqueue:amqqueue()) -> term().
-purge(Purge, Q) -> recorded(Purge(Q), purge, Q, unknown).
+%% Milliseconds for a quorum queue's replica to count its messages, which takes microseconds unless it is busy or hangs.
+-define(COUNTING, 2000).
 
+-type count() :: non_neg_integer() | unknown.
+
+-spec purge(fun(), amqqueue:amqqueue()) -> term().
+purge(Purge, Q) -> recorded(Purge(Q), purge, Q, unknown, 0).
+
+%% RabbitMQ reports only the ready messages, so the queue is asked for all of them first.
 %% The events for the queue, its bindings and its auto-delete exchanges would repeat this line.
 -spec delete(fun(), amqqueue:amqqueue(), boolean(), boolean(), binary()) -> term().
 delete(Delete, Q, IfUnused, IfEmpty, User) ->
-    recorded(audit_events:muted(fun() -> Delete(Q, IfUnused, IfEmpty, User) end), delete, Q, User).
+    Total = try total_for(audit_actor:acting_as(User), Q) catch _:_ -> unknown end,
+    recorded(audit_events:muted(fun() -> Delete(Q, IfUnused, IfEmpty, User) end), delete, Q, User, Total).
 
-recorded({ok, Count} = Result, Action, Q, User) ->
-    plugin_audit:contained(fun() -> record(Action, audit_actor:acting_as(User), Q, Count) end),
+recorded({ok, Ready} = Result, Action, Q, User, Total) ->
+    plugin_audit:contained(fun() -> record(Action, audit_actor:acting_as(User), Q, count(Ready, Total)) end),
     Result;
-recorded(Result, _, _, _) ->
+recorded(Result, _, _, _, _) ->
     Result.
+
+-spec count(non_neg_integer(), count()) -> count().
+count(_, unknown) -> unknown;
+count(Ready, Total) -> max(Ready, Total).
 
 record(_, none, _, _) ->
     ok;
-record(Action, #{via := Via} = Actor, Q, Count) ->
-    IsOperator = Via =:= http orelse Via =:= cli,
-    IsOwnQueue = amqqueue:is_exclusive(Q) orelse quorum_compat_queue:is_of_probe(amqqueue:get_name(Q)),
-    IsRoutine = IsOwnQueue orelse (Count =:= 0 andalso is_temporary(Q)),
-    case IsOperator orelse not IsRoutine of
-        true -> plugin_audit:record(Action, Actor, amqqueue:get_name(Q), details(Action, Q, Count));
-        false -> ok
+record(Action, Actor, Q, Count) ->
+    QName = amqqueue:get_name(Q),
+    Details = #{count => Count || Count =/= unknown},
+    IsProbe = quorum_compat_queue:is_of_probe(QName),
+
+    case {is_operator(Actor), is_temporary(Q)} of
+        {false, _} when IsProbe -> ok;
+        {false, true} when Count =:= 0 -> ok;
+        {false, true} -> plugin_audit:record(Action, Actor, QName, Details#{temporary => true});
+        _ -> plugin_audit:record(Action, Actor, QName, Details)
     end.
 
-%% RabbitMQ reports 0 messages for every stream, and a deletion counts no message that waits for its time.
-details(Action, Q, Count) ->
-    IsUncounted = amqqueue:get_type(Q) =:= rabbit_stream_queue
-        orelse (Action =:= delete andalso delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q))),
-    #{count => Count || not IsUncounted}.
+is_operator(#{via := Via}) -> Via =:= http orelse Via =:= cli.
+
+%% A client often acknowledges a message just before it deletes the queue, and a count can overtake that acknowledgment.
+total_for(none, _) ->
+    unknown;
+total_for(Actor, Q) ->
+    Type = amqqueue:get_type(Q),
+    case {total(Type, Q), is_operator(Actor)} of
+        {Total, false} when is_integer(Total), Total > 0 ->
+            _ = await_acknowledgments(Type, Q),
+            total(Type, Q);
+        {Total, _} ->
+            Total
+    end.
+
+%% A command that changes nothing is applied after this process's earlier ones. A classic queue has turned to those
+%% as soon as it has answered the first count.
+await_acknowledgments(rabbit_quorum_queue, Q) -> quorum_compat_queue:command(Q, {settle, {~"audit", self()}, []});
+await_acknowledgments(_, _) -> ok.
+
+%% Ready, unacknowledged and delayed messages, and dead letters that the queue has not passed on.
+-spec total(module(), amqqueue:amqqueue()) -> count().
+total(rabbit_quorum_queue, Q) ->
+    case quorum_compat_queue:ask(quorum_compat_queue:leader(Q), query_messages_total, [], ?COUNTING) of
+        {ok, _, Total} -> Total;
+        _ -> unknown
+    end;
+total(rabbit_classic_queue, Q) ->
+    case lists:member(amqqueue:qnode(Q), [node() | nodes()]) of % a call to a lost node would wait for a connection
+        true -> proplists:get_value(messages, rabbit_classic_queue:info(Q, [messages]), unknown);
+        false -> unknown
+    end;
+total(rabbit_stream_queue, _) ->
+    unknown; % RabbitMQ reports 0 for every stream
+total(_, _) ->
+    0.
 
 -spec is_temporary(amqqueue:amqqueue()) -> boolean().
 is_temporary(Q) ->

@@ -1,6 +1,7 @@
 """Who did what: the lines that real brokers write into the audit trail, for each way in."""
 
 import json
+import time
 import uuid
 from base64 import b64encode
 from functools import partial
@@ -108,6 +109,42 @@ def test_a_purge_and_a_deletion_name_the_client_and_the_count(brokers, team, cha
     ]
 
 
+@pytest.mark.parametrize("kind", ["quorum", "classic"])
+@pytest.mark.parametrize("way", ["amqp", "http"])
+def test_a_deletion_counts_unacknowledged_messages(brokers, team, channel, trail, way, kind):
+    fill(channel, "jobs", 3, arguments={"x-queue-type": kind, "x-expires": 60_000})
+    for _ in range(3):
+        channel.basic_get("jobs")
+
+    if way == "amqp":
+        assert channel.queue_delete("jobs").method.message_count == 0  # as on stock RabbitMQ
+    else:
+        http(brokers, team, "DELETE", f"queues/{team}/jobs")
+
+    assert trail.read("action", "name", "count", "via") == [("delete", "jobs", "3", way)]
+
+
+def test_a_deletion_counts_messages_that_wait_for_a_retry(channel, trail):
+    retry = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 600_000}
+    fill(channel, "jobs", 2, arguments={"x-queue-type": "quorum", "x-expires": 60_000, **retry})
+    for _ in range(2):
+        channel.basic_reject(channel.basic_get("jobs")[0].delivery_tag)
+    assert channel.basic_get("jobs")[0] is None
+
+    channel.queue_delete("jobs")
+
+    assert trail.read("name", "count", "temporary") == [("jobs", "2", "true")]
+
+
+def test_a_queue_that_does_not_answer_is_not_taken_for_empty(brokers, team, channel, trail):
+    fill(channel, "jobs", 1, arguments={"x-queue-type": "quorum", "x-expires": 60_000})
+    brokers.evaluate(f"[ra:stop_server(quorum_queues, {{{team}_jobs, Node}}) || Node <- [node() | nodes()]].")
+
+    channel.queue_delete("jobs")
+
+    assert trail.read("name", "count") == [("jobs", None)]
+
+
 def test_rabbitmqctl_is_named_also_where_it_acts_as_the_broker(brokers, team, channel, trail):
     fill(channel, "purged", 3)
     fill(channel, "deleted", 2)
@@ -138,7 +175,7 @@ def test_delayed_messages_are_not_counted_as_none(brokers, team, trail):
     assert int(count) <= 3  # a purge misses those that the worker holds just then
 
     brokers.api("DELETE", f"vhosts/{team}")
-    assert ("amq.delayed.deleted", None) in trail.read("name", "count")
+    assert ("amq.delayed.deleted", "3") in trail.read("name", "count")
 
 
 def test_a_request_that_another_node_carries_out_names_its_client(brokers, team, channel):
@@ -314,7 +351,7 @@ def test_a_user_with_the_brokers_own_name_is_recorded(brokers, team):
 # ---- Floods and hostile names ----
 
 
-def test_a_clients_temporary_queues_are_recorded_only_if_others_lose_messages(brokers, team, channel, trail):
+def test_a_clients_temporary_queues_are_recorded_only_if_messages_are_removed(brokers, team, channel, trail):
     kinds = {
         "exclusive": {"exclusive": True, "durable": False},
         "auto-delete": {"auto_delete": True},
@@ -322,7 +359,7 @@ def test_a_clients_temporary_queues_are_recorded_only_if_others_lose_messages(br
         "expiring": {"arguments": {"x-expires": 60_000}},
     }
     for name, options in kinds.items():
-        fill(channel, name, 1 if name == "exclusive" else 0, **options)
+        fill(channel, name, 0, **options)
         channel.queue_bind(name, "amq.fanout")
         channel.queue_unbind(name, "amq.fanout")
         channel.queue_purge(name)
@@ -341,6 +378,36 @@ def test_a_clients_temporary_queues_are_recorded_only_if_others_lose_messages(br
     fill(channel, "idle", 0, auto_delete=True)
     brokers.api("DELETE", f"queues/{team}/idle")
     assert trail.read("name", "via") == [("shared", "amqp"), ("idle", "http")]
+
+
+@pytest.mark.parametrize("kind", ["quorum", "classic"])
+def test_a_reply_that_is_acknowledged_just_before_the_deletion_leaves_no_line(channel, trail, kind):
+    for number in range(10):
+        fill(channel, f"reply{number}", 1, arguments={"x-queue-type": kind, "x-expires": 60_000})
+        channel.basic_ack(channel.basic_get(f"reply{number}")[0].delivery_tag)
+        channel.queue_delete(f"reply{number}")
+
+    assert trail.lines() == []
+
+
+def test_reply_queues_with_a_message_are_summed_up_and_hide_no_larger_loss(channel, trail):
+    def abandon(queue, count, **options):
+        fill(channel, queue, count, arguments={"x-queue-type": "classic"}, **options)
+        channel.basic_get(queue)
+        channel.queue_delete(queue)
+
+    hour = time.time() // 3600
+    for number in range(130):
+        abandon(f"reply{number}", 1, exclusive=True, durable=False)
+    abandon("jobs", 10, auto_delete=True)
+    abandon("orders", 1)
+
+    lines = trail.read("name", "count", "omitted_lines")
+    named = [name for name, _, _ in lines if name and name.startswith("reply")]
+    assert len(named) == 100 or time.time() // 3600 > hour  # each hour has its own allowance
+    assert len(named) + sum(int(omitted or 0) for _, _, omitted in lines) == 130
+    assert sum(int(count) for _, count, _ in lines) == 141
+    assert {("jobs", "10", None), ("orders", "1", None)} <= set(lines)
 
 
 def test_the_plugins_own_policies_are_not_recorded(brokers, team, channel, trail):
