@@ -121,6 +121,9 @@ make({enqueue, Msg}) -> rabbit_fifo:make_enqueue(undefined, undefined, Msg);
 make({settle, Consumer, Ids}) -> rabbit_fifo:make_settle(Consumer, Ids);
 make({remove, Consumer}) -> rabbit_fifo:make_checkout(Consumer, remove, #{});
 make({return, Key, Ids, Annotations}) -> rabbit_fifo:make_modify(Key, Ids, false, false, Annotations);
+%% Exchanges a delivered message for one without an expiry. The size stays, because the queue has counted that.
+%% The queue logs this command, #requeue{}, for a returned message, and exports no function that makes it.
+make({replace, Key, Id, {Index, Header}, Msg}) -> {requeue, Key, Id, Index, rabbit_fifo:get_header(size, Header), Msg};
 %% These two deliver delayed messages early: the earliest ones, or those with a deferral token.
 make({hasten, Count}) -> rabbit_fifo:make_delayed({retry, Count});
 make({claim, Key, Token}) -> rabbit_fifo:make_delayed({assign_deferred, Key, [Token]});

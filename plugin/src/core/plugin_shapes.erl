@@ -21,6 +21,7 @@ of_server() ->
     OfQueues = [{delayed_exchange, "enqueuing", ?OLDEST, fun enqueuing/1},
                 {delayed_exchange, "consumers", ?OLDEST, fun consumers/1},
                 {delayed_exchange, "holding a message", ?HOLDING, fun holding/1},
+                {delayed_exchange, "replacing a message", ?OLDEST, fun replacing/1},
                 {compatibility, "prefetch", ?OLDEST, fun prefetch/1},
                 {compatibility, "leases", ?OLDEST, fun leases/1},
                 {compatibility, "length limits", ?OLDEST, fun limits/1},
@@ -72,6 +73,20 @@ holding(Empty) ->
     [Key] = maps:keys(ask(query_consumers, Queue)),
     Held = applied(rabbit_fifo:make_modify(Key, [0], false, false, #{<<"x-opt-delivery-time">> => 2 * ?NOW}), Queue),
     #{num_delayed_messages := 1, num_checked_out := 0, last_delayed_at := 2 * ?NOW} = ask(overview, Held).
+
+replacing(Empty) ->
+    {Version, _, State} = Queue = command({enqueue, message()}, with_consumer(Empty)),
+    [Key] = maps:keys(ask(query_consumers, Queue)),
+    [{0, {2, Expiring} = Entry}] = answer(get_checked_out, [Key, 0, 1], Version, State),
+    true = is_integer(rabbit_fifo:get_header(expiry, Expiring)),
+    Copy = delayed_exchange_broker:set_aside_ttl(message()),
+    Replace = {replace, Key, 0, Entry, Copy},
+    Copy = rabbit_fifo:get_msg_from_cmd(quorum_compat_queue:make(Replace)),
+
+    %% The second command comes too late.
+    {_, _, Next} = Replaced = command(Replace, command(Replace, Queue)),
+    [{1, {3, Header}}] = answer(get_checked_out, [Key, 0, 2], Version, Next),
+    {1, undefined} = {ask(query_messages_total, Replaced), rabbit_fifo:get_header(expiry, Header)}.
 
 prefetch(Empty) ->
     Queue = with_message(with_message(with_consumer(Empty))),

@@ -366,22 +366,10 @@ deliver(Target, Msg, Ref, Client0) ->
             end;
         Queue ->
             case rabbit_queue_type:deliver(Queue, Msg, #{correlation => Ref}, Client0) of
-                {ok, Client, Actions} -> {ok, Client, [bypass_cap(Target, Msg, New) || New <- news(Actions)]};
+                {ok, Client, Actions} -> {ok, Client, news(Actions)};
                 {error, _} -> {ok, Client0, [{refused, [Ref]}]}
             end
     end.
-
-%% The worker replaces a waiting message with a copy whose TTL is paused. If the cap refused the copy, the confirmed
-%% original would expire. Only a queue's client enforces the cap, so the copy goes to the queue directly.
-bypass_cap({#resource{name = <<?PREFIX, _/binary>>} = QName, _}, Msg, {refused, Refs}) ->
-    maybe
-        {ok, Q} ?= rabbit_amqqueue:lookup(QName),
-        {ok, _} ?= quorum_compat_queue:command(Q, {enqueue, mc:prepare(store, Msg)}),
-        {taken, Refs}
-    else
-        _ -> {refused, Refs}
-    end;
-bypass_cap(_, _, New) -> New.
 
 %% ---- Messages ----
 

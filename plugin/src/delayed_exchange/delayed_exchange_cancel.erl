@@ -30,8 +30,11 @@
               answer :: fun((outcome()) -> ok),
               %% By Raft index, the due time of each message that was read, or `other` if it has another ID.
               read = #{} :: #{pos_integer() => integer() | other},
-              %% The due times that the first look found. A copy that the worker makes has the same, and a later message not.
-              dues = any :: any | #{integer() => true},
+              %% The Raft indexes of those that the worker has yet to replace with a copy, because their TTL runs.
+              originals = [] :: [pos_integer()],
+              looks = 0 :: non_neg_integer(),
+              %% The due times that the first two looks found. A copy has the same, and a later message not.
+              dues = #{} :: #{integer() => true},
               %% The Raft indexes whose removal was requested, and how many others are known to be removed.
               requested = [] :: [pos_integer()],
               canceled = 0 :: non_neg_integer()}).
@@ -166,24 +169,34 @@ failure(_, _) -> #{error => unconfirmed}.
 
 %% ---- Finding the messages ----
 
-%% A search misses a message that the worker replaces with a copy meanwhile. That happens only once to each.
-find(#job{requested = Requested} = Job) ->
-    case matches(Job) of
-        {ok, [], _} when Requested =:= [] -> matches(Job);
-        Found -> Found
+%% A look misses a message that the worker replaces meanwhile, and the next one finds the copy. So a request ends neither
+%% with its first look, nor with one in which an original has vanished.
+find(Job0) ->
+    maybe
+        {ok, Places, #job{read = Read, originals = Originals} = Job} ?= matches(Job0),
+        Indexes = [Index || #{index := Index} <- Places],
+        Vanished = Originals -- Indexes,
+        Next = Job#job{originals = Originals -- Vanished},
+
+        MayHaveMissed = Job#job.looks =:= 1 orelse Vanished =/= [],
+        HasWork = lists:any(fun(Index) -> delayed_exchange_time:is_cancelable(map_get(Index, Read)) end, Indexes),
+        case MayHaveMissed andalso not HasWork of
+            true -> find(Next);
+            false -> {ok, Places, Next}
+        end
     end.
 
-matches(#job{queue = Q, id = Id, start = Start, read = Read0, dues = Dues0} = Job) ->
+matches(#job{queue = Q, id = Id, start = Start, looks = Looks, dues = Dues0} = Job0) ->
     maybe
         {ok, Applied} ?= confirmed_index(Q),
         Deadline = max(Start + ?WAIT, clock() + ?TIMEOUT),
         {ok, Candidates} ?= inspect_index:find(Q, Id, Applied, Deadline),
-        {ok, Read} ?= read(Candidates, undefined, Job, Read0),
+        {ok, #job{read = Read} = Job} ?= read(Candidates, undefined, Job0),
 
         Places = [Place || #{index := Index} = Place <- Candidates, Due <- [map_get(Index, Read)], Due =/= other,
-                           Dues0 =:= any orelse is_map_key(Due, Dues0)],
-        Dues = case Dues0 of any -> #{map_get(Index, Read) => true || #{index := Index} <- Places}; _ -> Dues0 end,
-        {ok, Places, Job#job{read = Read, dues = Dues}}
+                           Looks < 2 orelse is_map_key(Due, Dues0)],
+        Dues = maps:merge(Dues0, #{map_get(Index, Read) => true || #{index := Index} <- Places}),
+        {ok, Places, Job#job{looks = Looks + 1, dues = Dues}}
     end.
 
 confirmed_index(Q) ->
@@ -193,18 +206,23 @@ confirmed_index(Q) ->
     catch _:_ -> {error, unavailable}
     end.
 
-read([], _, _, Read) ->
-    {ok, Read};
-read([#{index := Index} | Places], Fetcher, Job, Read) when is_map_key(Index, Read) ->
-    read(Places, Fetcher, Job, Read);
-read([#{index := Index} | Places], Fetcher0, #job{queue = Q, id = Id} = Job, Read) ->
+read([], _, Job) ->
+    {ok, Job};
+read([#{index := Index} | Places], Fetcher, #job{read = Read} = Job) when is_map_key(Index, Read) ->
+    read(Places, Fetcher, Job);
+read([#{index := Index} | Places], Fetcher0, #job{queue = Q} = Job) ->
     case message_backup_reader:fetch(inspect_replica:replica(Q), [Index], Fetcher0) of
-        {ok, [Msg], Fetcher} ->
-            IsMatch = inspect_message:has_own_id(Msg, Id) andalso not delayed_exchange_broker:is_stray(Msg),
-            Due = case IsMatch of true -> delayed_exchange_broker:due(Msg); false -> other end,
-            read(Places, Fetcher, Job, Read#{Index => Due});
-        _ ->
-            {error, unavailable}
+        {ok, [Msg], Fetcher} -> read(Places, Fetcher, note(Index, Msg, Job));
+        _ -> {error, unavailable}
+    end.
+
+note(Index, Msg, #job{id = Id, read = Read, originals = Originals} = Job) ->
+    case inspect_message:has_own_id(Msg, Id) andalso not delayed_exchange_broker:is_stray(Msg) of
+        true ->
+            Job#job{read = Read#{Index => delayed_exchange_broker:due(Msg)},
+                    originals = [Index || delayed_exchange_broker:expires(Msg)] ++ Originals};
+        false ->
+            Job#job{read = Read#{Index => other}}
     end.
 
 clock() -> erlang:monotonic_time(millisecond).

@@ -1,4 +1,4 @@
-%% POST /api/delayed-messages/cancel takes `vhost`, `exchange`, `id` and optionally `dry_run`. docs/queues.md describes the answers.
+%% POST /api/delayed-messages/cancel takes `vhost`, `exchange`, `id` and optionally `dry_run`. See docs/delayed-messages.md.
 %%
 %% No outcome has the status 404, with which a node of an earlier release answers this request.
 -module(delayed_exchange_cancel_api).

@@ -1,9 +1,13 @@
 %% Sends due messages to one target queue and reports the results to the worker. A queue that has lost its majority can
-%% block its client for a minute, so each target has its own process.
+%% block its client for a minute, so each target has its own process. For the delay queue itself, a message replaces the
+%% delivery whose ID is its Ref.
 -module(delayed_exchange_sender).
 -behaviour(gen_server).
 -export([start_link/2, send/4]).
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+%% Messages that are replaced together. Each round takes three consistent queries and a write to the log.
+-define(COPIES, 1000).
 
 start_link(Worker, QName) -> gen_server:start_link(?MODULE, {Worker, QName}, []).
 
@@ -15,12 +19,22 @@ init({Worker, QName}) -> {ok, {Worker, QName, delayed_exchange_broker:client()}}
 
 handle_call(_, _, State) -> {reply, ok, State}.
 
-handle_cast({send, Target, Msg, Ref}, {_, _, Client} = State) ->
-    tell(delayed_exchange_broker:deliver(Target, Msg, Ref, Client), State);
+handle_cast({send, Target, Msg, Ref}, {Worker, QName, Client} = State) ->
+    case delayed_exchange_broker:is_delay_queue(QName) of
+        true -> tell({ok, Client, delayed_exchange_copies:replace(QName, Worker, with_waiting(#{Ref => Msg}))}, State);
+        false -> tell(delayed_exchange_broker:deliver(Target, Msg, Ref, Client), State)
+    end;
 handle_cast({queue_event, _, _} = Event, State) -> hear(Event, State).
 
 handle_info({{'DOWN', _}, _, process, _, _} = Event, State) -> hear(Event, State);
 handle_info(_, State) -> {noreply, State}.
+
+with_waiting(Copies) when map_size(Copies) >= ?COPIES ->
+    Copies;
+with_waiting(Copies) ->
+    receive {'$gen_cast', {send, _, Msg, Ref}} -> with_waiting(Copies#{Ref => Msg})
+    after 0 -> Copies
+    end.
 
 hear(Event, {_, _, Client} = State) -> tell(delayed_exchange_broker:hear(Event, Client), State).
 

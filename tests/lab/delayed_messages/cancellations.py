@@ -10,6 +10,8 @@ from tests.lab.support.logins import login_at
 
 HOUR = 3_600_000
 EXCHANGE = "later"
+FRONT = "front"
+"""Leads to EXCHANGE. The worker replaces a message that comes this way with a TTL."""
 
 FILL = """
 X = rabbit_misc:r(Q, exchange, <<"later">>),
@@ -28,6 +30,8 @@ end,
 
 def declare(channel):
     channel.exchange_declare(EXCHANGE, "x-delayed-message", durable=True, arguments={"x-delayed-type": "topic"})
+    channel.exchange_declare(FRONT, "fanout", durable=True)
+    channel.exchange_bind(EXCHANGE, FRONT)
     channel.queue_declare("due", durable=True)
     channel.queue_bind("due", EXCHANGE, "due")
 

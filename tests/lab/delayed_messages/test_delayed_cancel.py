@@ -10,7 +10,7 @@ import pytest
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED
 from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions
 from tests.lab.backup import test_message_backup as backups
-from tests.lab.delayed_messages.cancellations import EXCHANGE, HOUR, Exchange, declare, schedule
+from tests.lab.delayed_messages.cancellations import EXCHANGE, FRONT, HOUR, Exchange, declare, schedule
 from tests.lab.deployed import PROJECT
 from tests.lab.monitoring.test_messages import Team
 from tests.lab.queues.combinations.letter_tools import await_ready, drained, ids, make_letters
@@ -32,10 +32,13 @@ REPLACE_WORKER = """
 """
 """As a new leader does, whose request to leave does not reach a partitioned worker."""
 
-READER = """
+SUSPEND_HELPER = """
 {links, Links} = process_info(Worker, links),
-[Reader] = [Pid || Pid <- Links, element(1, proc_lib:translate_initial_call(Pid)) =:= delayed_exchange_reader],
+[Helper] = [Pid || Pid <- Links, element(1, proc_lib:translate_initial_call(Pid)) =:= %s],
+timer:sleep(200), persistent_term:put(Q, Helper), sys:suspend(Helper).
 """
+
+RESUME_HELPER = "Helper = persistent_term:get(Q), sys:resume(Helper), catch sys:get_state(Helper), timer:sleep(200)"
 
 HOLD_AND_HANG = """
 {ok, Queue} = rabbit_amqqueue:lookup(Q),
@@ -93,13 +96,11 @@ def audited(trail):
 
 
 def test_only_the_canceled_messages_are_not_delivered(team, channel, later, trail):
-    channel.exchange_declare("front", "fanout", durable=True)
-    channel.exchange_bind(EXCHANGE, "front")
     start = time.time()
     schedule(channel, "imminent", 9000)
     for name in ("before", "retry", "retry", "after"):
         schedule(channel, name, SOON)
-    schedule(channel, "with a TTL", SOON, exchange="front", expiration="600000")
+    schedule(channel, "with a TTL", SOON, exchange=FRONT, expiration="600000")
 
     assert later.post("retry", team.name).body == {
         "outcome": "canceled",
@@ -203,7 +204,8 @@ def test_a_later_backup_does_not_bring_it_back(broker, monkeypatch):
     team = backups.Team(broker, monkeypatch)
     with team.channel() as channel:
         declare(channel)
-        for name in ("kept", "retry", "kept"):
+        schedule(channel, "kept", exchange=FRONT, expiration="600000")
+        for name in ("retry", "kept"):
             schedule(channel, name)
     assert Exchange(broker, team.vhost).cancel("retry") == "canceled"
 
@@ -252,7 +254,7 @@ def test_a_replaced_worker_does_not_deliver_what_was_canceled_since(team, channe
     later.evaluate(f"sys:suspend({hung}).")
     schedule(channel, "in flight", 1, key="hung")
 
-    later.evaluate(WORKER + READER + "timer:sleep(200), register(stale_reader, Reader), sys:suspend(Reader).")
+    later.evaluate(WORKER + SUSPEND_HELPER % "delayed_exchange_reader")
     due = time.time() + SOON / 1000
     schedule(channel, "retry", SOON)
     schedule(channel, "kept", SOON + 1000)
@@ -260,9 +262,23 @@ def test_a_replaced_worker_does_not_deliver_what_was_canceled_since(team, channe
     assert later.cancel("retry") == "canceled"
 
     time.sleep(max(0, due - 4 - time.time()))
-    later.evaluate(f"sys:resume(stale_reader), timer:sleep(200), sys:resume({hung}).")
+    later.evaluate(f"{RESUME_HELPER}, sys:resume({hung}).")
     eventually(lambda: later.overview() == [0, 0])
     assert ids(drained(channel, "due")) == ["kept"]
+
+
+def test_a_replaced_worker_does_not_revive_a_canceled_message_with_its_copy(channel, later):
+    """It freezes as late as it can, with the copy on its way to the queue."""
+    schedule(channel, "kept", exchange=FRONT, expiration="600000")
+    later.await_waiting(1)
+
+    later.evaluate(WORKER + SUSPEND_HELPER % "delayed_exchange_sender")
+    schedule(channel, "retry", exchange=FRONT, expiration="600000")
+    later.evaluate(WORKER + "timer:sleep(200)," + REPLACE_WORKER)
+    assert later.cancel("retry") == "canceled"
+
+    later.evaluate(f"{RESUME_HELPER}.")
+    assert (later.cancel("retry"), later.overview()) == ("not_found", [1, 1])
 
 
 def test_a_new_worker_takes_back_what_a_lost_cancellation_held(channel, later):
@@ -277,18 +293,20 @@ def test_a_new_worker_takes_back_what_a_lost_cancellation_held(channel, later):
     later.await_waiting(3, 15)
 
 
-def test_a_message_is_found_while_the_worker_replaces_it_with_a_copy(channel, later):
+@pytest.mark.parametrize("namesakes", [0, 1])
+def test_a_message_is_found_while_the_worker_replaces_it_with_a_copy(channel, later, namesakes):
     """The worker makes the copy during the 2 s in which the index reads the large messages."""
-    channel.exchange_declare("front", "fanout", durable=True)
-    channel.exchange_bind(EXCHANGE, "front")
     for _ in range(64):
         channel.basic_publish(EXCHANGE, "due", bytes(1_000_000), pika.BasicProperties(headers={"x-delay": HOUR}))
-    later.await_waiting(64)
+    for _ in range(namesakes):
+        schedule(channel, "with a TTL")
+    later.await_waiting(64 + namesakes)
 
     later.evaluate(WORKER + "sys:suspend(Worker), spawn(fun() -> timer:sleep(1000), sys:resume(Worker) end), ok.")
-    schedule(channel, "with a TTL", exchange="front", expiration="600000")
+    schedule(channel, "with a TTL", exchange=FRONT, expiration="600000")
 
-    assert later.cancel("with a TTL") == "canceled"
+    assert later.post("with a TTL").body["canceled"] == 1 + namesakes
+    later.await_waiting(64)
 
 
 def test_dead_letters_are_shown_replayed_and_purged_by_their_id(team, channel):
