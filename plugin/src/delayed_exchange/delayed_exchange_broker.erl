@@ -24,7 +24,7 @@
 -export([register/0, unregister/0, figures/1]).
 %% For the other modules
 -export([is_delay_queue/1, led_queues/0, leads/1, queue_of/1, exchange_of/1, exists/1, remove_if_unused/1, show_late/1, fence/1]).
--export([client/0, consume/1, is_consumer/1, stop_consuming/2, hear/2, settle/4, batches/2, deliver/4]).
+-export([client/0, consume/1, evict/1, is_consumer/1, stop_consuming/2, hear/2, settle/4, batches/2, deliver/4]).
 -export([is_stray/1, delay/1, due/1, size/1, left/1, released/1, expires/1, set_aside_ttl/1, targets/2]).
 
 -rabbit_boot_step({?MODULE, [{description, "exchange type x-delayed-message, on quorum queues"},
@@ -286,25 +286,36 @@ consume(QName) ->
             {ok, Known} -> Known;
             {error, not_found} -> exit({shutdown, no_queue})
         end,
-    Consumers = case quorum_compat_queue:query(Q, query_consumers) of
-                    {ok, Found} -> Found;
-                    unreadable -> #{};
-                    unavailable -> exit({shutdown, no_leader}) % the manager starts another worker
-                end,
-    [begin
-         delayed_exchange_worker:leave(element(1, Consumer)),
-         case quorum_compat_queue:command(Q, {remove, {?TAG, element(1, Consumer)}}) of
-             {ok, _} -> ok;
-             unavailable -> exit({shutdown, no_leader})
-         end
-     end || Consumer <- maps:values(Consumers), element(2, Consumer) =:= ?TAG],
+    case delayed_exchange_purge:unless_purging(QName, fun() -> take_over(Q) end) of
+        {ok, Client} -> Client;
+        aborted -> exit({shutdown, purging}); % the manager starts another worker
+        unavailable -> exit({shutdown, no_leader});
+        {error, internal_error, _, _} -> exit({shutdown, no_leader}) % it has stopped or timed out since
+    end.
+
+take_over(Q) ->
     Spec = #{no_ack => false, channel_pid => self(), limiter_pid => none, limiter_active => false,
              mode => {simple_prefetch, ?PREFETCH}, consumer_tag => ?TAG, exclusive_consume => false, args => [],
              ok_msg => undefined, acting_user => ?INTERNAL_USER, timeout => ?DAY},
-    case rabbit_queue_type:consume(Q, Spec, client()) of
-        {ok, Client} -> Client;
-        {error, internal_error, _, _} -> exit({shutdown, no_leader}) % it has stopped or timed out since
+    maybe
+        {ok, _} ?= evict(Q),
+        rabbit_queue_type:consume(Q, Spec, client())
     end.
+
+%% Asks the workers to leave, and requeues what they or a cancellation still hold. Returns their processes.
+evict(Q) ->
+    maybe
+        {ok, Consumers} ?= case quorum_compat_queue:query(Q, query_consumers) of unreadable -> {ok, #{}}; Other -> Other end,
+        Pids = [element(1, Consumer) || _ := Consumer <- Consumers, element(2, Consumer) =:= ?TAG],
+        true ?= lists:all(fun(Pid) -> is_evicted(Q, Pid) end, Pids),
+        {ok, Pids}
+    else
+        _ -> unavailable
+    end.
+
+is_evicted(Q, Pid) ->
+    delayed_exchange_worker:leave(Pid),
+    quorum_compat_queue:command(Q, {remove, {?TAG, Pid}}) =/= unavailable.
 
 %% Whether the calling process is still a consumer; true if that is unknown. The local member answers at once but may lag
 %% behind, so a no is confirmed with a consistent query.

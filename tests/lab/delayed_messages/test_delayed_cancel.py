@@ -1,4 +1,4 @@
-"""Canceling a delayed message on one broker, and selecting a dead letter by its ID."""
+"""Canceling and purging delayed messages on one broker, and selecting a dead letter by its ID."""
 
 import json
 import time
@@ -12,6 +12,7 @@ from rabbitmq_ec2.operations.backup.transfer import Job, restore_definitions
 from tests.lab.backup import test_message_backup as backups
 from tests.lab.delayed_messages.cancellations import EXCHANGE, FRONT, HOUR, Exchange, declare, schedule
 from tests.lab.deployed import PROJECT
+from tests.lab.monitoring.test_audit import rabbitmqctl
 from tests.lab.monitoring.test_messages import Team
 from tests.lab.queues.combinations.letter_tools import await_ready, drained, ids, make_letters
 from tests.lab.queues.test_queue_semantics import eventually
@@ -50,6 +51,19 @@ spawn(fun() -> delayed_exchange_removal:take(Queue, Places, Deadline), Caller ! 
 receive taken -> ok end.
 """
 """As a cancellation does whose node is lost before it has given the other messages back."""
+
+PURGE_WHEN_THREE = """
+{ok, Queue} = rabbit_amqqueue:lookup(Q),
+Await = fun Again() -> quorum_compat_queue:query(Queue, query_messages_total) =:= {ok, 3} orelse Again() end,
+Purge = fun() ->
+    Await(), timer:sleep(100), IsHung andalso sys:suspend(Worker),
+    Result = rabbit_amqqueue:purge(Queue),
+    catch sys:resume(Worker),
+    persistent_term:put(Q, Result)
+end,
+spawn(Purge), ok.
+"""
+"""Calls what `rabbitmqctl purge_queue` calls, while the worker still has the last messages."""
 
 RETURNS = """
 {ok, Queue} = rabbit_amqqueue:lookup(Q),
@@ -307,6 +321,35 @@ def test_a_message_is_found_while_the_worker_replaces_it_with_a_copy(channel, la
 
     assert later.post("with a TTL").body["canceled"] == 1 + namesakes
     later.await_waiting(64)
+
+
+@pytest.mark.parametrize("is_hung", ["false", "true"])
+def test_a_purge_includes_the_messages_that_the_worker_holds(channel, later, is_hung):
+    schedule(channel, "waiting")
+    later.await_waiting(1)
+    later.evaluate(f"IsHung = {is_hung}," + WORKER + PURGE_WHEN_THREE)
+    schedule(channel, "nearly due", 4900)
+    schedule(channel, "new")
+
+    eventually(lambda: later.evaluate("persistent_term:get(Q, none).") != "none")
+    assert later.evaluate("persistent_term:get(Q).") == "{ok,3}"
+
+    schedule(channel, "afterward", 5000)
+    await_ready(channel, "due", 1)
+    eventually(lambda: later.overview() == [0, 0])
+    assert ids(drained(channel, "due")) == ["afterward"]
+
+
+def test_a_purge_includes_the_messages_that_a_cancellation_holds(channel, later, trail):
+    for name in ("first", "second", "last"):
+        schedule(channel, name)
+    later.await_waiting(3)
+    later.evaluate(HOLD_AND_HANG)
+
+    rabbitmqctl(later.brokers, "purge_queue", DELAYED + EXCHANGE, "--vhost", later.vhost)
+
+    assert later.overview() == [0, 0]
+    assert audited(trail) == [("purge", "rmq-cli", 3)]
 
 
 def test_dead_letters_are_shown_replayed_and_purged_by_their_id(team, channel):
