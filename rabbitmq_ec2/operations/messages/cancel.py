@@ -1,5 +1,6 @@
 """`rabbitmq-ec2 cancel`"""
 
+import itertools
 import time
 from collections.abc import Callable
 from typing import Annotated, Any
@@ -8,11 +9,21 @@ import typer
 
 from rabbitmq_ec2.operations.cli import Env, Json, Yes, progress_to, reported, show
 from rabbitmq_ec2.operations.clients.login import Login, User, log_in
+from rabbitmq_ec2.operations.clients.retries import backoff
 from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.message_ids import INDEXING_SECONDS, RAW_BYTES, meanings, require_usable
 
 REQUEST_SECONDS = 70
 """The broker answers within 55 s (ANSWER, delayed_exchange_cancel.erl), after it has found the queue's leader."""
+
+BUSY_SECONDS = 120
+"""How long a busy broker is asked again. That outlasts two of the longest cancellations."""
+
+_WAITS = {
+    "indexing": (INDEXING_SECONDS, "waiting for the broker to read the IDs of the exchange's messages"),
+    "busy": (BUSY_SECONDS, "waiting for the broker, which is busy with other cancellations or deliveries"),
+}
+"""The errors that pass by themselves and have canceled nothing, each with its limit in seconds and what to say."""
 
 
 @reported
@@ -49,13 +60,27 @@ def cancel(
         raise typer.Exit(ExitCode.NOT_READY)
 
 
-def _ask(login: Login, request: dict[str, Any], say: Callable[[str], None]) -> dict[str, Any]:
-    deadline = time.monotonic() + INDEXING_SECONDS
-    while True:
+def _patiently(login: Login, request: dict[str, Any], say: Callable[[str], None]) -> dict[str, Any]:
+    """The first answer that is not worth waiting out, or the last one."""
+    since: dict[str, float] = {}
+    for attempt in itertools.count(1):
         answer = login.ask("delayed-messages/cancel", request, REQUEST_SECONDS, statuses=(200, 400, 503))
-        if answer.get("error") != "indexing" or time.monotonic() >= deadline:
+        error = answer.get("error")
+        if error not in _WAITS:
             break
-        say("waiting for the broker to read the IDs of the exchange's messages")
+
+        limit, text = _WAITS[error]
+        if error not in since:
+            since[error] = time.monotonic()
+            say(text)
+        if time.monotonic() - since[error] >= limit:
+            break
+        time.sleep(backoff(attempt))
+    return answer
+
+
+def _ask(login: Login, request: dict[str, Any], say: Callable[[str], None]) -> dict[str, Any]:
+    answer = _patiently(login, request, say)
 
     problem = f"Exchange {request['exchange']} in {request['vhost']}: {answer.get('reason')}."
     match answer.get("error"):
