@@ -2,10 +2,11 @@
 
 import json
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 
-from rabbitmq_ec2.cluster.errors import Rejected, ServerError
+from rabbitmq_ec2.cluster.errors import Rejected, ServerError, Unreachable
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DELAYED, UNROUTABLE
 from rabbitmq_ec2.migration.clusters import queue_marks, source_token
 from rabbitmq_ec2.migration.clusters.claim import Claim
@@ -34,20 +35,28 @@ SHOVELS = "shovels"
 RECOUNT_SECONDS = 6.0
 """A quorum queue publishes its length every 5 s (`quorum_tick_interval`)."""
 
+PEEKS_AT_ONCE = 8
+"""Each opens a connection within the broker. An HTTP session keeps 10 of its own open."""
+
 
 def full_queues(
     side: Side, view: View, places: Collection[Place] | None = None, unchecked: list[str] | None = None
 ) -> dict[Place, int]:
     """The queues that hold messages, with their counts. Unreadable queues go to `unchecked`, or raise without it.
 
-    Statistics are seconds old, and 0 just after a leader change, so a queue that looks empty is also peeked at, or else
-    counted again. One that can hold delayed messages gets both, because a peek misses those. Streams are left out,
-    because they never become empty.
+    Statistics are seconds old, and 0 just after a leader change, so a queue that looks empty is checked. A classic
+    queue says its present length. Any other is peeked at, or else counted again. One that can hold delayed messages
+    gets both, because a peek misses those. Streams are left out, because they never become empty.
     """
     chosen = [place for place in view.messages if place not in view.streams and (places is None or place in places)]
     found = {place: view.messages[place] for place in chosen if view.messages[place]}
     doubtful = [place for place in chosen if place not in found]
     errors: dict[Place, str] = {}
+
+    classic = [place for place in doubtful if view.queues[place].kind == "classic" and _allows_peek(view, place)]
+    present = _present_lengths(side, classic)
+    found |= {place: count for place, count in present.items() if count}
+    doubtful = [place for place in doubtful if place not in present]
 
     quorum = {place for place in doubtful if view.queues[place].kind == "quorum" and _allows_peek(view, place)}
     delaying = quorum if quorum and version_of(side) >= (4, 3) else set()
@@ -59,13 +68,11 @@ def full_queues(
         elif count:
             found[place] = count
 
-    for place in doubtful:
-        try:
-            if place not in found and _allows_peek(view, place) and side.broker.peek(*place):
-                found[place] = 1
-        except (Rejected, ServerError) as error:
-            if error.status != 404:  # it has expired meanwhile
-                errors[place] = str(error)
+    for place, result in _peek(side, [one for one in doubtful if one not in found and _allows_peek(view, one)]).items():
+        if isinstance(result, str):
+            errors[place] = result
+        elif result:
+            found[place] = 1
 
     texts = [f"queue {name} ({vhost}) looks empty, but cannot be read: {why}" for (vhost, name), why in errors.items()]
     if unchecked is not None:
@@ -73,6 +80,29 @@ def full_queues(
     elif texts:
         raise OperationError(texts[0], f"Repair it on the {side.name}, and run this again.", ExitCode.NOT_READY)
     return found
+
+
+def _present_lengths(side: Side, classic: Collection[Place]) -> dict[Place, int]:
+    """Of the classic queues that answer. One request asks them all, so one that hangs can cost the others' answers."""
+    try:
+        lengths = _reported_lengths(side) if classic else {}
+    except Unreachable:
+        return {}
+    return {place: count for place in classic if (count := lengths.get(place)) is not None}
+
+
+def _peek(side: Side, places: Sequence[Place]) -> dict[Place, bool | str]:
+    """Whether each queue has a message, or why it cannot be read."""
+
+    def peek(place: Place) -> bool | str:
+        try:
+            return side.broker.peek(*place)
+        except (Rejected, ServerError) as error:
+            has_expired = error.status == 404
+            return False if has_expired else str(error)
+
+    with ThreadPoolExecutor(PEEKS_AT_ONCE) as pool:
+        return dict(zip(places, pool.map(peek, places), strict=True))
 
 
 def _allows_peek(view: View, place: Place) -> bool:
@@ -90,12 +120,17 @@ def recount(side: Side, places: Collection[Place]) -> dict[Place, int | None]:
         return {}
 
     time.sleep(RECOUNT_SECONDS)
+    counts = _reported_lengths(side)
+    return {place: counts[place] for place in places if place in counts}
+
+
+def _reported_lengths(side: Side) -> dict[Place, int | None]:
     path = "queues?disable_stats=true&enable_queue_totals=true&columns=vhost,name,state,messages"
     counts: dict[Place, int | None] = {}
     for item in side.broker.get(path, list):
         is_available = item.get("state") not in ("down", "minority", "crashed", "stopped")
         counts[item["vhost"], item["name"]] = item.get("messages") if is_available else None
-    return {place: counts[place] for place in places if place in counts}
+    return counts
 
 
 def kept_streams(migration: Migration, side: Side) -> list[str]:

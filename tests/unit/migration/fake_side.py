@@ -23,7 +23,15 @@ class FakeApi:
     def side(self, name: str) -> Side:
         return Side(name, Broker(self.request), f"amqp://{name}:5672")
 
+    def _as_reported(self, item: dict[str, Any]) -> dict[str, Any]:
+        """Only a classic queue reports its present length."""
+        is_miscounted = item.get("type", "classic") == "classic" and item["name"] in self.messages
+        return item | {"messages": item.get("messages") or 1} if is_miscounted else item
+
     def request(self, method: str, path: str, *, body: Any = None, timeout: float = 0) -> Answer:
+        if "enable_queue_totals=true" in path:
+            return Answer(200, [self._as_reported(item) for item in self.lists["queues"]])
+
         path = path.removeprefix("/api/").partition("?")[0]
         if method == "GET":
             return Answer(200, self.lists[path]) if path in self.lists else Answer(404, "")

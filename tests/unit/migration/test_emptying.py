@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.migration.cli import wave_commands
 from rabbitmq_ec2.migration.clusters.stored_state import ARRIVED, Ledger
 from rabbitmq_ec2.migration.clusters.view import look
@@ -29,13 +30,38 @@ def abort(pair, say=print):
 
 
 def test_only_a_queue_that_seems_empty_is_looked_into() -> None:
-    api = FakeApi(queues=[queue("counted", 5), queue("miscounted"), queue("empty"), queue("consumed")])
+    lengths = {"counted": 5, "miscounted": 0, "empty": 0, "consumed": 0}
+    api = FakeApi(queues=[queue(name, length, type="quorum") for name, length in lengths.items()])
+    api.lists["overview"] = {"rabbitmq_version": "4.0.5"}
     api.lists["queues"].append(queue("stream") | {"type": "stream"})
     api.lists["consumers"] = [consumer("consumed")]
     api.messages = {"miscounted", "consumed"}
     side = api.side("source")
     assert full_queues(side, look(side)) == {("/", "counted"): 5, ("/", "miscounted"): 1}
-    assert api.looked_into == ["miscounted", "empty"]
+    assert sorted(api.looked_into) == ["empty", "miscounted"]
+
+
+def test_a_classic_queue_is_looked_into_only_if_it_does_not_say_its_length():
+    api = FakeApi(queues=[queue(name, type="classic") for name in ("empty", "late", "unlisted", "down")])
+    side = api.side("source")
+    view = look(side)
+
+    api.lists["queues"] = [queue("empty"), queue("late", 2), queue("down", state="down")]
+    api.messages = {"unlisted"}
+
+    assert full_queues(side, view) == {("/", "late"): 2, ("/", "unlisted"): 1}
+    assert sorted(api.looked_into) == ["down", "unlisted"]
+
+
+def test_all_classic_queues_are_looked_into_if_one_keeps_them_from_saying_their_lengths(monkeypatch):
+    api = FakeApi(queues=[queue("late", type="classic")])
+    side = api.side("source")
+    view = look(side)
+
+    api.messages = {"late"}
+    monkeypatch.setattr(side.broker, "get", Mock(side_effect=Unreachable("timed out")))
+
+    assert full_queues(side, view) == {("/", "late"): 1}
 
 
 def test_a_queue_that_refuses_a_peek_is_counted_again():

@@ -105,6 +105,7 @@ def test_abort_ends_although_a_kept_one_refills_a_queue_whenever_its_shovel_is_r
     waits = iter(range(20))
     monkeypatch.setattr(time, "sleep", lambda _: next(waits, None) is not None or pytest.fail("it never ends"))
     pair.target.lists["parameters"] = [shovel(PARTNER, HERE)]
+    pair.target.holds(queue("q", type="quorum"))
     pair.target.messages = {"q"}
 
     code, said = abort("--keep", "feed")
