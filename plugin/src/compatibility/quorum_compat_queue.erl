@@ -55,8 +55,8 @@ ask(Server, Function, Args, Timeout) ->
     Local = fun(Query) -> call(fun() -> ra:local_query(Server, Query, Timeout) end) end,
     case Local({?MODULE, answer, [Function, Args], [with_context]}) of
         {ok, {{Index, _}, {ok, Result}}, _} -> {ok, Index, Result};
-        %% A node of release 0.9 knows no shape for these two.
-        {ok, {_, {unreadable, _}}, _} when Function =:= query_messages_ready; Function =:= get_checked_out ->
+        %% A node of release 0.9 knows no shape for the first two, and one of 0.13 none for the third.
+        {ok, {_, {unreadable, _}}, _} when Function =:= query_messages_ready; Function =:= get_checked_out; Function =:= state_enter ->
             ask_older_node(Local, Server, Function, Args);
         {ok, {_, {unreadable, Why}}, _} -> unreadable(Server, Function, Why);
         %% Its node may run RabbitMQ 4.2, or an earlier release of this plugin.

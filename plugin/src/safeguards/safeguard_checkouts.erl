@@ -1,9 +1,9 @@
 %% Reads and returns the messages that a quorum queue has assigned to a consumer, for safeguard_deliveries. It uses only
 %% commands that every replica knows. The state is that of rabbit_fifo_client, which a process has for each queue.
 -module(safeguard_checkouts).
--export([checkout/5, outlet/0, consumers/1, set_consumers/2, fetch/4, give_back/3, skip/3, unseen/3]).
+-export([checkout/5, outlet/0, has_outlet/1, consumers/1, set_consumers/2, acknowledges/2, fetch/4, give_back/3, skip/3, unseen/3]).
 
--internals([{state, cfg}, {state, consumers}, {cfg, servers}, {consumer, key}, {consumer, last_msg_id}]).
+-internals([{state, cfg}, {state, consumers}, {cfg, servers}, {consumer, key}, {consumer, last_msg_id}, {consumer, ack}]).
 
 %% Milliseconds for which a replica may take to answer, as for RabbitMQ's own queries.
 -define(TIMEOUT, 5000).
@@ -39,12 +39,23 @@ outlet() ->
         Outlet -> Outlet
     end.
 
+-spec has_outlet(pid()) -> boolean().
+has_outlet(Pid) ->
+    case process_info(Pid, {dictionary, ?MODULE}) of
+        {_, Outlet} -> Outlet =/= undefined andalso Outlet =/= none;
+        undefined -> false
+    end.
+
 %% RabbitMQ only looks up tags in this map, so an entry with any other key simply ends with the state.
 -spec consumers(state()) -> map().
 consumers(State) -> element(position(state, consumers), State).
 
 -spec set_consumers(map(), state()) -> state().
 set_consumers(Consumers, State) -> setelement(position(state, consumers), State, Consumers).
+
+%% False with automatic acknowledgments.
+-spec acknowledges(binary(), state()) -> boolean().
+acknowledges(Tag, State) -> consumer(ack, Tag, State).
 
 %% Those that have not been delivered yet. A new leader can repeat deliveries.
 -spec unseen(binary(), [id()], state()) -> [id()].

@@ -7,7 +7,8 @@
 %% All of this happens in the consumer's channel, session or connection, which never waits for the socket or a replica.
 %% For the queue, a waiting message is delivered, and its consumer timeout runs, as it does in stock RabbitMQ.
 -module(safeguard_deliveries).
--export([is_active/0, start_counting/0, handle_ra_event/5, recover/1, cancel/4, settle/6]).
+-include_lib("rabbit_common/include/rabbit_framing.hrl").
+-export([is_active/0, start_counting/0, handle_ra_event/5, handle_method/4, cancel/4, settle/6]).
 
 %% Bytes in a full window, which the last delivery may exceed. That is several times a socket's buffer, so it stays busy.
 -define(WINDOW, (8 bsl 20)).
@@ -31,7 +32,7 @@
                  | {gone, [id()]}
                  | {event, From :: term(), tuple()}.
 
--record(window, {ref :: reference(),
+-record(window, {ref :: integer(), % higher for a later window
                  queue :: tuple(),
                  tag :: binary(),
                  %% Bytes since the consumer's start.
@@ -42,13 +43,19 @@
                  unsettled = #{} :: #{id() => non_neg_integer()},
                  waiting = queue:new() :: queue:queue(waiting()),
                  %% Why the first of them cannot be sent yet.
-                 pause = none :: none | fetching | retrying,
-                 %% RabbitMQ's record of a canceled consumer, and the reply that follows its last delivery.
-                 canceled = false :: false | {tuple(), tuple()}}).
+                 pause = none :: none | fetching | retrying | behind,
+                 timed_out = false :: boolean(),
+                 %% RabbitMQ's record of a canceled consumer, and any reply that follows its last delivery.
+                 canceled = false :: false | {tuple(), tuple() | undefined}}).
 
-%% No delivery may wait unless its consumer's cancellation is guarded too.
+%% No delivery may wait unless its consumer's cancellation is guarded too. Without the other guard, our events would crash.
 -spec is_active() -> boolean().
-is_active() -> [] =:= [Name || #{name := <<"rabbit_quorum_queue:cancel/3", _/binary>> = Name} <- plugin_optional:left_out()].
+is_active() ->
+    IsNeeded = fun(#{name := <<"rabbit_quorum_queue:cancel/3", _/binary>>}) -> true;
+                  (#{name := <<"rabbit_fifo_client:handle_ra_event/4", _/binary>>}) -> true;
+                  (_) -> false
+               end,
+    not lists:any(IsNeeded, plugin_optional:left_out()).
 
 %% A process has no windows, and so almost no cost, until it gets a larger message or a consumer that no prefetch bounds.
 -spec start_counting() -> ok.
@@ -58,6 +65,15 @@ start_counting() ->
 
 %% Part of the guard in safeguard_client_state.
 -spec handle_ra_event(fun(), tuple(), term(), term(), state()) -> tuple().
+handle_ra_event(Handle, QName, safeguard_handovers, {Deadline, Answer}, State) ->
+    case hand_over(Handle, [Window#window{pause = none} || Window <- windows(State)], Deadline, State, []) of
+        {protocol_error, _, _, _} = Error ->
+            Error;
+        {Outcome, Next, Actions} ->
+            safeguard_handovers:set_waiting(QName, Outcome =:= unsent),
+            Answer(Outcome),
+            {ok, Next, lists:append(lists:reverse(Actions))}
+    end;
 handle_ra_event(Handle, QName, From, Event, State) ->
     case get(?MODULE) of
         counts ->
@@ -78,29 +94,47 @@ is_large({machine, Delivery}) when element(1, Delivery) =:= delivery, is_list(el
 is_large(_) ->
     false.
 
-%% Part of the guard in safeguard_transactions. Waiting messages are requeued too, or they would overtake the sent ones.
--spec recover(fun(() -> Result)) -> Result.
-recover(Requeue) ->
-    put({?MODULE, recovers}, true),
-    try Requeue() after erase({?MODULE, recovers}) end.
+%% Part of the guard in safeguard_transactions.
+-spec handle_method(fun(), tuple(), term(), tuple()) -> term().
+handle_method(Handle, #'queue.delete'{queue = Name, if_unused = false, if_empty = false} = Delete, Content, Channel) ->
+    Handle(Delete, Content, safeguard_handovers:hand_over_own(Name, Channel));
+handle_method(Handle, Method, Content, Channel) ->
+    case requeues_all(Method) of
+        true ->
+            put({?MODULE, recovers}, true),
+            try Handle(Method, Content, Channel) after erase({?MODULE, recovers}) end;
+        false ->
+            Handle(Method, Content, Channel)
+    end.
+
+%% Such a method requeues the waiting messages too, or they would overtake the sent ones.
+requeues_all(#'basic.nack'{delivery_tag = 0, multiple = true, requeue = true}) -> true;
+requeues_all(Method) -> is_record(Method, 'basic.recover') orelse is_record(Method, 'basic.recover_async').
 
 %% ---- Guards of rabbit_quorum_queue ----
 
-%% A client of AMQP 0-9-1 gets its waiting messages before basic.cancel-ok, so that a later requeue keeps their order.
-%% Nobody else would take them, so they go back to the queue.
+%% A client of AMQP 0-9-1 still gets its waiting messages, before any basic.cancel-ok. If they went back to the queue, the
+%% next single active consumer would have newer ones by then. Nobody else would take them, so those do go back.
 -spec cancel(fun(), tuple(), map(), state()) -> tuple().
 cancel(Cancel, Q, #{consumer_tag := Tag} = Spec, Before) ->
-    case {safeguard_checkouts:outlet(), waiting_window(Tag, Before), Spec} of
-        {_, none, _} ->
-            then(Cancel(Q, Spec, Before), fun(State) -> forget(Tag, State) end);
-        {{channel, _}, Window, #{ok_msg := Reply}} when Reply =/= undefined ->
+    Forget = fun(State) -> forget(Tag, State) end,
+    Reply = maps:get(ok_msg, Spec, undefined),
+
+    case {safeguard_checkouts:outlet(), waiting_window(Tag, Before)} of
+        {_, none} ->
+            then(Cancel(Q, Spec, Before), Forget);
+        {{channel, _}, #window{timed_out = TimedOut} = Window} when not TimedOut; Reply =/= undefined ->
             Canceled = Window#window{canceled = {map_get(Tag, safeguard_checkouts:consumers(Before)), Reply}},
-            then(Cancel(Q, Spec#{ok_msg := undefined}, Before), fun(State) -> store(Canceled, forget(Tag, State)) end);
-        {_, _, #{reason := remove}} -> % the queue takes everything back
-            then(Cancel(Q, Spec, Before), fun(State) -> forget(Tag, State) end);
-        {_, Window, _} ->
-            Ids = unsent_ids(Window, Before),
-            then(Cancel(Q, Spec, Before), fun(State) -> safeguard_checkouts:give_back(Tag, Ids, forget(Tag, State)) end)
+            then(Cancel(Q, Spec#{ok_msg => undefined}, Before), fun(State) -> store(Canceled, Forget(State)) end);
+        {_, Window} ->
+            %% A removal returns everything in one step. With automatic acknowledgments, that is only what was not sent.
+            case maps:get(reason, Spec, cancel) =:= remove orelse not safeguard_checkouts:acknowledges(Tag, Before) of
+                true ->
+                    then(Cancel(Q, Spec#{reason => remove}, Before), Forget);
+                false ->
+                    Ids = unsent_ids(Window, Before),
+                    then(Cancel(Q, Spec, Before), fun(State) -> safeguard_checkouts:give_back(Tag, Ids, Forget(State)) end)
+            end
     end;
 cancel(Cancel, Q, Spec, State) ->
     Cancel(Q, Spec, State).
@@ -109,13 +143,18 @@ cancel(Cancel, Q, Spec, State) ->
 settle(Settle, QName, requeue, Tag, Ids, Before) ->
     {State, Actions} = open_and_settle(Settle, QName, requeue, Tag, Ids, Before),
 
-    case get({?MODULE, recovers}) =:= true andalso waiting_window(Tag, State) of
-        #window{} = Window -> {requeue_waiting(Window, State), Actions};
-        _ -> {State, Actions}
+    case get({?MODULE, recovers}) =:= true andalso get(?MODULE) =:= counts of
+        true ->
+            Windows = [Window || Window <- windows(State), Window#window.tag =:= Tag],
+            {lists:foldl(fun requeue_waiting/2, State, Windows), Actions};
+        false ->
+            {State, Actions}
     end;
 settle(Settle, QName, Outcome, Tag, Ids, State) ->
     open_and_settle(Settle, QName, Outcome, Tag, Ids, State).
 
+requeue_waiting(#window{canceled = {_, _}} = Window, State) ->
+    finish(Window, State);
 requeue_waiting(#window{tag = Tag} = Window, State) ->
     Emptied = store(Window#window{waiting = queue:new()}, State),
 
@@ -160,8 +199,14 @@ event(Handle, _, ?MODULE, {Tag, Ref, Step}, State) ->
         _ -> {ok, State, []}
     end;
 event(Handle, QName, From, {machine, eol} = Deleted, State) ->
-    lists:foreach(fun reply/1, [Window || {?MODULE, _} := Window <- safeguard_checkouts:consumers(State)]),
+    lists:foreach(fun reply/1, windows(State)),
+    safeguard_handovers:set_waiting(QName, false),
     Handle(QName, From, Deleted, State);
+event(Handle, QName, From, {machine, {released, _, Tag, _, timeout}} = Event, State) ->
+    case waiting_window(Tag, State) of
+        none -> Handle(QName, From, Event, State);
+        Window -> Handle(QName, From, Event, store(Window#window{timed_out = true}, State))
+    end;
 event(Handle, QName, From, Event, State) ->
     Handle(QName, From, Event, State).
 
@@ -170,15 +215,24 @@ delivery(Handle, QName, From, Delivery, State) ->
 
     case safeguard_checkouts:consumers(State) of
         #{{?MODULE, Tag} := Window} -> send_or_wait(Handle, From, Delivery, Window, State);
-        #{Tag := _} -> send_or_wait(Handle, From, Delivery, #window{ref = make_ref(), queue = QName, tag = Tag}, State);
+        #{Tag := _} -> send_or_wait(Handle, From, Delivery, new_window(QName, Tag, State), State);
         _ -> Handle(QName, From, {machine, Delivery}, State)
+    end.
+
+new_window(QName, Tag, State) -> take_turn(#window{ref = erlang:unique_integer([monotonic]), queue = QName, tag = Tag}, State).
+
+%% A consumer's messages follow those of the channel's canceled ones.
+take_turn(#window{ref = Ref} = Window, State) ->
+    case [Earlier || #window{ref = Earlier, canceled = {_, _}} <- windows(State), Earlier < Ref] of
+        [] -> Window#window{pause = none};
+        _ -> Window#window{pause = behind}
     end.
 
 send_or_wait(Handle, From, Delivery, #window{queue = QName} = Window, State) ->
     Messages = element(tuple_size(Delivery), Delivery),
     Bytes = bytes(Delivery, Messages, 0),
 
-    case is_full(Window) orelse is_waiting(Window) of
+    case is_full(Window) orelse is_waiting(Window) orelse Window#window.pause =:= behind of
         true ->
             Waiting = {delivery, From, [Id || {Id, _} <- Messages], Bytes, content(Delivery, Bytes div length(Messages))},
             {ok, store(line_up(Waiting, Window), State), []};
@@ -225,7 +279,11 @@ step(Handle, {fetched, _, _, unavailable}, Window, State) ->
     erlang:send_after(?RETRY, self(), message(Window, retry)),
     resume(Handle, Window#window{pause = retrying}, State);
 step(Handle, retry, Window, State) ->
-    resume(Handle, Window#window{pause = none}, State).
+    resume(Handle, Window#window{pause = none}, State);
+step(Handle, turn, #window{pause = behind} = Window, State) ->
+    resume(Handle, take_turn(Window, State), State);
+step(_, turn, _, State) ->
+    {ok, State, []}.
 
 message(#window{queue = QName, tag = Tag, ref = Ref}, Step) -> {'$gen_cast', {queue_event, QName, {?MODULE, {Tag, Ref, Step}}}}.
 
@@ -282,26 +340,33 @@ resume(Handle, #window{canceled = false} = Window, State) ->
         {ok, Rest, Next, Actions} -> {ok, store(Rest, Next), Actions};
         Error -> Error
     end;
-%% RabbitMQ has forgotten a canceled consumer, and may have a successor under its tag.
-resume(Handle, #window{tag = Tag, ref = Ref, canceled = {Consumer, Reply}} = Window, State) ->
-    Others = safeguard_checkouts:consumers(State),
-
+resume(Handle, #window{tag = Tag, canceled = {_, Reply}} = Window, State) ->
     maybe
-        {ok, Rest, Next, Actions} ?=
-            release(Handle, Window, safeguard_checkouts:set_consumers(Others#{Tag => Consumer}, State), undefined, []),
-        Restore = fun(Current) -> safeguard_checkouts:set_consumers(Others, Current) end,
+        {ok, Rest, Next, Actions} ?= release(Handle, Window, revive(Window, State), undefined, []),
+        Canceled = Rest#window{canceled = {map_get(Tag, safeguard_checkouts:consumers(Next)), Reply}},
+        Restored = safeguard_checkouts:set_consumers(safeguard_checkouts:consumers(State), Next),
 
         case is_waiting(Rest) andalso Rest#window.pause =/= retrying of
-            true ->
-                Canceled = {map_get(Tag, safeguard_checkouts:consumers(Next)), Reply},
-                {ok, store(Rest#window{canceled = Canceled}, Restore(Next)), Actions};
-            false ->
-                reply(Rest),
-                {ok, forget(Ref, Restore(safeguard_checkouts:give_back(Tag, unsent_ids(Rest, Next), Next))), Actions}
+            true -> {ok, store(Canceled, Restored), Actions};
+            false -> {ok, finish(Canceled, Restored), Actions}
         end
     end.
 
-reply(#window{canceled = {_, Reply}}) -> rabbit_channel:send_command(self(), Reply);
+%% RabbitMQ has forgotten a canceled consumer, and may have a successor under its tag. The caller restores that.
+revive(#window{tag = Tag, canceled = {Consumer, _}}, State) ->
+    safeguard_checkouts:set_consumers((safeguard_checkouts:consumers(State))#{Tag => Consumer}, State).
+
+%% Ends a canceled consumer's window, and returns what is left in it.
+finish(#window{tag = Tag, ref = Ref} = Window, State) ->
+    Revived = revive(Window, State),
+    Returned = safeguard_checkouts:give_back(Tag, unsent_ids(Window, Revived), Revived),
+    reply(Window),
+
+    Behind = [Later || #window{pause = behind} = Later <- windows(State)],
+    lists:foreach(fun(Later) -> notify(self(), message(Later, turn)) end, Behind),
+    forget(Ref, safeguard_checkouts:set_consumers(safeguard_checkouts:consumers(State), Returned)).
+
+reply(#window{canceled = {_, Reply}}) when Reply =/= undefined -> rabbit_channel:send_command(self(), Reply);
 reply(_) -> ok.
 
 %% A delivery stays in line after its fetched messages have filled the window, and a new leader repeats deliveries.
@@ -376,10 +441,48 @@ skip(_, Ids, #window{tag = Tag}, State) ->
 close(undefined) -> ok;
 close(Files) -> _ = ra_flru:evict_all(Files), ok.
 
+%% ---- Before a deletion (safeguard_handovers) ----
+
+%% Opens each window again and again, while all that waits in it would fit into memory. Only here does the process wait for
+%% a fetch. The result of an earlier one may be beyond a `receive`, in gen_server2's own queue, so the caller resets pauses.
+hand_over(_, [], _, State, Done) ->
+    {sent, State, Done};
+hand_over(Handle, [Window | Others], Deadline, State, Done) ->
+    case is_waiting(Window) andalso open_early(Handle, Window, Deadline - erlang:monotonic_time(millisecond), State) of
+        false ->
+            hand_over(Handle, Others, Deadline, State, Done);
+        {ok, Next, Actions} ->
+            Rest = [Left || #window{} = Left <- [find(key(Window), Next)], Left#window.pause =/= retrying],
+            hand_over(Handle, Rest ++ Others, Deadline, Next, [Actions | Done]);
+        unsent ->
+            {unsent, State, Done};
+        Error ->
+            Error
+    end.
+
+open_early(_, _, Milliseconds, _) when Milliseconds =< 0 ->
+    unsent;
+open_early(Handle, #window{pause = fetching, ref = Ref} = Window, Milliseconds, State) ->
+    receive
+        {'$gen_cast', {queue_event, _, {?MODULE, {_, Ref, {fetched, _, _, _} = Step}}}} -> step(Handle, Step, Window, State)
+    after Milliseconds -> unsent
+    end;
+open_early(Handle, #window{sent = Sent, waiting = Waiting} = Window, _, State) ->
+    case safeguard_handovers:fits(lists:sum([Bytes || {delivery, _, _, Bytes, _} <- queue:to_list(Waiting)])) of
+        true -> resume(Handle, Window#window{passed = Sent, unsettled = #{}}, State);
+        false -> unsent
+    end.
+
 %% ---- Storage ----
 
 %% A window is filed under its consumer's tag, and after a cancellation under its reference.
+key(#window{tag = Tag, canceled = false}) -> Tag;
+key(#window{ref = Ref}) -> Ref.
+
 find(Key, State) -> maps:get({?MODULE, Key}, safeguard_checkouts:consumers(State), none).
+
+%% The oldest first.
+windows(State) -> lists:keysort(#window.ref, [Window || {?MODULE, _} := Window <- safeguard_checkouts:consumers(State)]).
 
 waiting_window(Tag, State) ->
     maybe
@@ -390,14 +493,27 @@ waiting_window(Tag, State) ->
     else _ -> none
     end.
 
-store(#window{tag = Tag, canceled = false} = Window, State) -> store(Tag, Window, State);
-store(#window{ref = Ref} = Window, State) -> store(Ref, Window, State).
+store(#window{queue = QName} = Window, State) ->
+    Next = safeguard_checkouts:set_consumers((safeguard_checkouts:consumers(State))#{{?MODULE, key(Window)} => Window}, State),
 
-store(Key, Window, State) ->
-    safeguard_checkouts:set_consumers((safeguard_checkouts:consumers(State))#{{?MODULE, Key} => Window}, State).
+    case {is_waiting(Window), find(key(Window), State)} of
+        {true, _} -> safeguard_handovers:set_waiting(QName, true);
+        {false, Old} -> note_end_of_wait(Old, Next)
+    end,
+    Next.
 
 forget(Key, State) ->
     case safeguard_checkouts:outlet() of
-        none -> State;
-        _ -> safeguard_checkouts:set_consumers(maps:remove({?MODULE, Key}, safeguard_checkouts:consumers(State)), State)
+        none ->
+            State;
+        _ ->
+            Next = safeguard_checkouts:set_consumers(maps:remove({?MODULE, Key}, safeguard_checkouts:consumers(State)), State),
+            note_end_of_wait(find(Key, State), Next),
+            Next
+    end.
+
+note_end_of_wait(Old, State) ->
+    case Old =/= none andalso is_waiting(Old) of
+        true -> safeguard_handovers:set_waiting(Old#window.queue, lists:any(fun is_waiting/1, windows(State)));
+        false -> ok
     end.

@@ -21,11 +21,8 @@ handle_method(Handle, #'tx.commit'{} = Commit, Content, Channel) ->
         _ ->
             Handle(Commit, Content, Channel)
     end;
-handle_method(Handle, Recover, Content, Channel) % a function has only one guard
-  when is_record(Recover, 'basic.recover'); is_record(Recover, 'basic.recover_async') ->
-    safeguard_deliveries:recover(fun() -> Handle(Recover, Content, Channel) end);
 handle_method(Handle, Method, Content, Channel) ->
-    Handle(Method, Content, Channel).
+    safeguard_deliveries:handle_method(Handle, Method, Content, Channel). % a function has only one guard
 
 %% Called once every queue has answered. A refusal closes the channel, so any that it has recorded is of this commit.
 -spec complete_tx(fun(), channel()) -> channel().

@@ -3,7 +3,8 @@
 import random
 import struct
 import time
-from contextlib import closing, contextmanager
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing, contextmanager, suppress
 from itertools import product
 
 import pika
@@ -12,7 +13,7 @@ import pytest
 from tests.lab.migration.test_own_shovels import ENABLE
 from tests.lab.plugin.values.amqp import FLOW, WINDOW
 from tests.lab.plugin.values.encoding import FALSE, TRUE, short, table, uint
-from tests.lab.plugin.values.outcomes import BrokenError
+from tests.lab.plugin.values.outcomes import BrokenError, RefusedError
 from tests.lab.plugin.values.protocols import Stomp12
 from tests.lab.plugin.values.team import Team, broker_with_all_protocols
 from tests.lab.queues.test_queue_semantics import eventually
@@ -24,7 +25,9 @@ MIB = 1024**2
 CLUSTERS = (121, 122)
 BACKLOG = [2 * MIB] * 50
 """Sizes of messages: well above a window and the buffers of a socket."""
+SHORT_BACKLOG = BACKLOG[:20]
 MARK = b"number:"
+REQUEUE_ALL = {"recover": (60, 110, b"\1"), "recover-async": (60, 100, b"\1"), "nack": (60, 120, bytes(8) + b"\3")}
 
 FLUSH_LOG = "ra_log_wal:force_roll_over(ra_log_wal)."
 HELD_MIB = "[garbage_collect(Pid) || Pid <- processes()], timer:sleep(100), erlang:memory(binary) bsr 20."
@@ -38,6 +41,13 @@ register(peak, spawn(fun() ->
     end,
     Sample(Before)
 end)).
+"""
+LEAVE_LITTLE_MEMORY = """
+persistent_term:put(watermark, vm_memory_monitor:get_vm_memory_high_watermark()),
+vm_memory_monitor:set_vm_memory_high_watermark({absolute, erlang:memory(total) * 4 div 3 + (20 bsl 20)}).
+"""
+RESTORE_MEMORY = """
+vm_memory_monitor:set_vm_memory_high_watermark(persistent_term:get(watermark)).
 """
 PEAK_MIB = "peak ! {tell, self()}, receive {peak, MiB} -> MiB end."
 
@@ -77,6 +87,10 @@ class Queue:
     def ready(self) -> int:
         with self.channel() as channel:
             return int(channel.queue_declare(self.name, passive=True).method.message_count)
+
+    def delete(self) -> None:
+        with self.channel() as channel:
+            channel.queue_delete(self.name)
 
     def is_empty(self) -> bool:
         """Also of unacknowledged messages."""
@@ -159,6 +173,15 @@ def held_mib(broker: Brokers) -> int:
     return int(broker.evaluate(HELD_MIB))
 
 
+@contextmanager
+def little_memory(broker: Brokers):
+    broker.evaluate(LEAVE_LITTLE_MEMORY)
+    try:
+        yield
+    finally:
+        broker.evaluate(RESTORE_MEMORY)
+
+
 def flush_log(broker: Brokers, below_mib: int = 48) -> None:
     """Until then, the log itself has the newest messages in memory."""
     broker.evaluate(FLUSH_LOG)
@@ -216,19 +239,83 @@ def test_a_canceled_consumer_gets_its_messages_before_the_reply_and_requeues_the
     assert queue.drain() == queue.everything()
 
 
-def test_a_recovery_repeats_the_sent_messages_before_the_waiting_ones(team, declare):
+@pytest.mark.parametrize("method", REQUEUE_ALL)
+def test_a_requeue_of_everything_repeats_the_sent_messages_before_the_waiting_ones(team, declare, method):
     queue = declare()
-    queue.publish(BACKLOG)
+    queue.publish(SHORT_BACKLOG)
 
     with team.client("amqp091") as client:
         subscribe(client, queue, "amqp091")
         eventually(lambda: queue.ready() == 0)
-        client.call(60, 110, b"\1")
-        assert 0 < len(client.deliveries) < queue.published
-        client.deliveries.clear()
+        client.cast(*REQUEUE_ALL[method])
+        if method == "recover":
+            client.reply()
 
-        assert receive(client, queue.published) == queue.everything()
+        numbers = receive(client, 1, accept=False)
+        while numbers.count(0) < 2:
+            numbers += receive(client, 1, accept=False)
+        assert len(numbers) < queue.published
+
+        assert [0, *receive(client, queue.published - 1, accept=False)] == queue.everything()
+        client.cast(60, 80, bytes(8) + b"\1")
         eventually(queue.is_empty)
+
+
+@pytest.mark.parametrize("mode", ["amqp091", "amqp091-auto", "amqp10-auto", "stomp-auto"])
+def test_a_slow_consumer_gets_what_a_deleted_queue_had_assigned_to_it(team, declare, mode):
+    """One half of the messages is in segment files when they are assigned, and the other in memory."""
+    queue = declare()
+    queue.publish(SHORT_BACKLOG)
+    flush_log(team.broker)
+    queue.publish(SHORT_BACKLOG)
+
+    numbers = []
+    # Over AMQP 1.0 and STOMP, an error reports the deletion.
+    with suppress(RefusedError), team.client(mode.removesuffix("-auto")) as client, ThreadPoolExecutor() as pool:
+        subscribe(client, queue, mode)
+        numbers += receive(client, 1, accept=False)
+        eventually(lambda: queue.ready() == 0)
+
+        deletion = pool.submit(queue.delete)
+        while mode == "stomp-auto" and wait([deletion], timeout=0.5).not_done:  # its process can block on the socket
+            numbers += receive(client, 1, accept=False)
+        deletion.result()
+        numbers += receive(client, queue.published - len(numbers), accept=False)
+
+    assert numbers == queue.everything()
+
+
+def test_a_slow_consumer_that_deletes_its_own_queue_gets_its_messages(team, declare):
+    queue = declare()
+    queue.publish(SHORT_BACKLOG)
+
+    with team.client("amqp091") as client:
+        subscribe(client, queue, "amqp091-auto")
+        eventually(lambda: queue.ready() == 0)
+        client.call(50, 40, b"\0\0" + short(queue.name) + b"\0")
+        assert receive(client, queue.published, accept=False) == queue.everything()
+
+
+def test_a_deletion_is_refused_while_the_unsent_messages_do_not_fit_into_memory(team, declare):
+    queue, abandoned = declare(), declare()
+    queue.publish(BACKLOG)
+    abandoned.publish(BACKLOG)
+    flush_log(team.broker)
+
+    with team.client("amqp091") as client, little_memory(team.broker):
+        with team.client("amqp091") as other:
+            subscribe(other, abandoned, "amqp091")
+            subscribe(client, queue, "amqp091-auto")
+            eventually(lambda: queue.ready() == abandoned.ready() == 0)
+
+            with pytest.raises(pika.exceptions.ChannelClosedByBroker, match=r"406.*slow consumer"):
+                queue.delete()
+            with pytest.raises(RefusedError, match="slow consumer"):
+                team.operator.request("DELETE", f"queues/{team.name}/{abandoned.name}")
+        abandoned.delete()
+
+        assert receive(client, queue.published, accept=False) == queue.everything()
+        queue.delete()
 
 
 def test_a_cancellation_is_answered_if_the_queue_is_deleted_meanwhile(team, declare):
@@ -241,40 +328,59 @@ def test_a_cancellation_is_answered_if_the_queue_is_deleted_meanwhile(team, decl
         client.cast(60, 30, short("tag") + b"\0")
         team.delete("queues", queue.name)
         assert client.reply()[0] == (60, 31)
+        assert receive(client, queue.published, accept=False) == queue.everything()
 
 
-def test_a_cancellation_without_a_reply_returns_the_unsent_messages_and_counts_no_failure(team, declare):
-    queue = declare({"x-delivery-limit": 0})
+def test_a_cancellation_without_a_reply_keeps_the_order_for_the_next_single_active_consumer(team, declare):
+    queue = declare({"x-single-active-consumer": True})
+    queue.publish(BACKLOG)
+
+    with team.client("amqp091") as first, team.client("amqp091") as second:
+        first.call(60, 10, struct.pack(">IHB", 0, 30, 0))
+        subscribe(first, queue, "amqp091")
+        eventually(lambda: queue.ready() == 20)
+        subscribe(second, queue, "amqp091")
+        first.cast(60, 30, short("tag") + b"\1")
+
+        assert receive(second, 20) == queue.everything()[30:]
+        assert receive(first, 30) == queue.everything()[:30]
+        eventually(queue.is_empty)
+
+
+@pytest.mark.parametrize("tags", ["aaa", "abc"])
+def test_a_channel_that_cancels_without_a_reply_and_consumes_again_gets_each_message_once_in_order(team, declare, tags):
+    queue = declare()
     queue.publish(BACKLOG)
 
     with team.client("amqp091") as client:
-        subscribe(client, queue, "amqp091")
-        eventually(lambda: queue.ready() == 0)
-        client.cast(60, 30, short("tag") + b"\1")
-        eventually(queue.ready)
-        returned = queue.ready()
+        for prefetch, tag in zip([20, 25, 0], tags, strict=True):
+            client.call(60, 10, struct.pack(">IHB", 0, prefetch, 0))
+            client.call(60, 20, b"\0\0" + short(queue.name) + short(tag) + b"\0" + table({}))
+            if prefetch:
+                time.sleep(0.5)  # until the channel has its deliveries, or RabbitMQ itself would return them
+                client.cast(60, 30, short(tag) + b"\1")
 
-        sent = receive(client, queue.published - returned)
-        with queue.consumer() as channel:
-            rest = [number for _, number in take(channel, queue, returned, auto_ack=True)]
-
-    assert sent + rest == queue.everything()
+        assert receive(client, queue.published) == queue.everything()
+        eventually(queue.is_empty)
 
 
-def test_a_cancellation_without_a_reply_returns_no_message_that_was_sent(team, declare):
-    queue = declare()
+def test_the_next_single_active_consumer_gets_the_unsent_messages_of_a_stomp_subscription_first(team, declare):
+    queue = declare({"x-single-active-consumer": True, "x-delivery-limit": 0})
+    queue.publish([*BACKLOG, *[20] * 10])
 
-    with team.client("amqp091") as client:
-        subscribe(client, queue, "amqp091")
-        queue.publish(BACKLOG)
-        sent = receive(client, 10)  # more than a window, so the later ones are fetched
-        time.sleep(2)  # until the window is full again
-        client.cast(60, 30, short("tag") + b"\1")
-        client.call(60, 10, bytes(7))  # the answer to basic.qos follows all deliveries
-        sent += [number_of(message) for _, message in client.deliveries]
+    numbers = []
+    # Before RabbitMQ 4.4, an error reports each message that was on its way to the ended subscription.
+    with suppress(RefusedError), team.client("stomp") as first, team.client("amqp091") as second:
+        subscription = {"destination": f"/amq/queue/{queue.name}", "id": "1", "ack": "auto", "prefetch-count": "40"}
+        first.request("SUBSCRIBE", subscription)
+        subscribe(second, queue, "amqp091")
+        first.request("UNSUBSCRIBE", {"id": "1"})
 
-        eventually(queue.ready)
-        assert len(sent) + queue.ready() == queue.published
+        numbers += receive(second, 1)
+        numbers += receive(second, queue.published - numbers[0] - 1)
+
+    assert numbers[0] < 40
+    assert numbers == queue.everything()[numbers[0] :]
 
 
 def test_a_consumer_that_times_out_is_canceled_and_its_successor_gets_every_message(team, declare):
@@ -398,6 +504,26 @@ def test_a_shovel_holds_only_a_part_of_a_backlog_while_its_destination_is_full(t
     assert sorted(destination.drain()[3:]) == source.everything()
     eventually(source.is_empty)
     team.broker.api("DELETE", f"parameters/shovel/{team.name}/{source.name}")
+
+
+@pytest.mark.drill
+def test_a_consumer_gets_its_waiting_messages_after_its_replica_is_removed_or_another_node_deletes_the_queue(tmp_path):
+    with plain_brokers(broker_image(), tmp_path, 3, cluster=CLUSTERS[1]) as brokers:
+        for name, steps in {"removed": ["remove"], "deleted": ["delete"], "both": ["remove", "delete"]}.items():
+            queue = Queue(brokers, "/", name, {"x-queue-leader-locator": "client-local"})
+            queue.publish(BACKLOG)
+
+            with queue.consumer(2) as channel:
+                deliveries = take(channel, queue, queue.published, auto_ack=True)
+                numbers = [next(deliveries)[1]]
+                eventually(lambda queue=queue: queue.ready() == 0)
+                if "remove" in steps:
+                    removal = f'rabbit_quorum_queue:delete_member(<<"/">>, <<"{name}">>, node()).'
+                    assert brokers.evaluate(removal, 2) == "ok"
+                if "delete" in steps:
+                    queue.delete()
+
+                assert numbers + [number for _, number in deliveries] == queue.everything()
 
 
 @pytest.mark.drill
