@@ -61,11 +61,11 @@ class Site:
         self._file.write_text(json.dumps(self._settings))
         self._environment = load_environment(NAME, self._file.parent)
 
-    def run(self, *command: str | Path) -> None:
-        """Run a command with the working tree's code, and exit with its output if it fails."""
+    def run(self, *command: str | Path, exit_code: int = 0) -> None:
+        """Run a command with the working tree's code, and exit with its output if it has another exit code."""
         variables = process_environment(self._environment) | {"PYTHONPATH": str(PROJECT)}
         done = subprocess.run(command, cwd=self._directory, env=variables, capture_output=True, text=True, check=False)
-        if done.returncode:
+        if done.returncode != exit_code:
             sys.exit(done.stdout + done.stderr)
 
     def cdk(self, *arguments: str) -> None:
@@ -73,9 +73,13 @@ class Site:
         app = ("--app", f"{sys.executable} app.py", "--context", f"environment={NAME}", "--no-notices")
         self.run(PROJECT / "node_modules/.bin/cdk", *arguments, *app)
 
+    def configure(self, settings: dict[str, Any]) -> None:
+        """Write these settings into the environment file."""
+        self._file.write_text(json.dumps(self._settings | settings))
+
     def deploy(self, what: str, settings: dict[str, Any]) -> None:
         """Deploy these settings and print how long it took."""
-        self._file.write_text(json.dumps(self._settings | settings))
+        self.configure(settings)
         start = time.monotonic()
         self.cdk("deploy", "--all", "--require-approval", "never")
         print(f"{what}: {time.monotonic() - start:.1f} s", flush=True)
