@@ -11,6 +11,8 @@
 %% Milliseconds to wait for a connection to close, and for this node's replica of a queue to answer.
 -define(TIMEOUT, 10000).
 -define(QUERY, 1000).
+%% With an underscore, a quorum queue could take this name between two passes.
+-define(PASS, 'client-limits').
 %% The name comes last, because AMQP cuts a reply at 255 bytes.
 -define(REASON, "this team is over max_~ts (~b on one node), and this connection holds ~b of them in virtual host '~ts'").
 
@@ -22,7 +24,7 @@ create_table() -> ets:new(?MODULE, [named_table, public]).
 %% One pass at a time, in a process of its own, because a busy queue can keep it waiting.
 start() ->
     spawn(fun() ->
-                  try whereis(?MODULE) =:= undefined andalso register(?MODULE, self()) andalso enforce()
+                  try whereis(?PASS) =:= undefined andalso register(?PASS, self()) andalso enforce()
                   catch Class:Reason -> logger:warning("Could not check channels and consumers: ~0p", [{Class, Reason}])
                   end
           end).

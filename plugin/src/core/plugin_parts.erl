@@ -3,7 +3,7 @@
 %% The application's `off` setting lists parts (broker.plugin_parts), or single failover modules (benchmarks/failover.py).
 -module(plugin_parts).
 -behaviour(supervisor2).
--export([start_link/0, init/1, is_on/1, runs/1, report/2, status/0]).
+-export([start_link/0, init/1, is_on/1, runs/1, is_reserved/1, report/2, status/0]).
 
 -define(APPLICATION, rabbitmq_quorum_delayed_exchange).
 -define(PARTS, [delayed_exchange, compatibility, backup, failover, budgets, safeguards, temporary_queues]).
@@ -40,6 +40,13 @@ processes(temporary_queues) -> [{temporary_queues_returned, []}, {temporary_queu
 processes(failover) -> [{quorum_failover, []}, {quorum_repair, []}].
 
 name(Part) -> list_to_atom("plugin_part_" ++ atom_to_list(Part)).
+
+%% Whether a process of the plugin may register this name, even if its part is off or paused now. A process that is not
+%% named after its module or part must have a name without an underscore, which no quorum queue asks for.
+-spec is_reserved(atom()) -> boolean().
+is_reserved(Name) ->
+    {ok, Modules} = application:get_key(?APPLICATION, modules),
+    lists:member(Name, Modules ++ lists:map(fun name/1, ?PARTS)).
 
 is_on(Part) -> not lists:member(Part, application:get_env(?APPLICATION, off, [])).
 

@@ -63,7 +63,7 @@ places(Q, Indexes, Applied) ->
 %% Ra's name for the queue may already have the greatest length of an atom.
 process(Q) ->
     Digest = crypto:hash(sha256, term_to_binary(amqqueue:get_name(Q))),
-    Name = binary_to_atom(<<"inspect_index_", (binary:encode_hex(binary_part(Digest, 0, 16)))/binary>>),
+    Name = binary_to_atom(<<"inspect-index-", (binary:encode_hex(binary_part(Digest, 0, 16)))/binary>>),
     case whereis(Name) =:= undefined andalso gen_server:start({local, Name}, ?MODULE, Q, []) of
         false -> Name;
         {ok, Pid} -> Pid;

@@ -58,14 +58,15 @@ first_free(Usual, Candidate, Number) ->
         unknown -> other_name(Usual, crypto:strong_rand_bytes(16))
     end.
 
-%% A stopped replica counts too, because its node may be about to start it.
+%% A stopped replica counts too, because its node may be about to start it. So does a stopped process of the plugin.
 use_of(Name) ->
     Members = rabbit_nodes:list_members(),
     AreConnected = Members =/= [] andalso Members -- [node() | nodes()] =:= [],
 
-    case AreConnected of
-        true -> ask(Members, Name, ?ATTEMPTS);
-        false -> unknown
+    case {plugin_parts:is_reserved(Name), AreConnected} of
+        {true, _} -> taken;
+        {false, true} -> ask(Members, Name, ?ATTEMPTS);
+        {false, false} -> unknown
     end.
 
 %% A node that is only busy gets more time than one that has fallen silent.

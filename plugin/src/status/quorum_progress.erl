@@ -32,7 +32,7 @@ metrics(Queues) ->
 %% As of the last check. The first call starts the checks, so they run whichever parts of the plugin are off.
 -spec stalled_seconds() -> #{replica() => non_neg_integer()}.
 stalled_seconds() ->
-    _ = gen_server:start({local, ?MODULE}, ?MODULE, [], []),
+    _ = gen_server:start({local, 'quorum-progress'}, ?MODULE, [], []),
     try ets:lookup_element(?MODULE, seconds, 2) catch error:badarg -> #{} end.
 
 -spec init([]) -> {ok, state(), timeout()}.

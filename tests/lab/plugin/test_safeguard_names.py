@@ -70,6 +70,15 @@ def assert_kept(brokers, vhost, queue):
         assert drain(channel, queue) == [*range(20), 0]
 
 
+def plugins_names(brokers):
+    """The registered names of the plugin's running processes that a queue could have too."""
+    found = brokers.evaluate(f"""
+        [Name || Name <- registered(), lists:member($_, atom_to_list(Name)), Pid <- [whereis(Name)], is_pid(Pid),
+                 application:get_application(Pid) =:= {{ok, {NAME}}}].
+    """)
+    return re.findall(r"\w+", found)
+
+
 def assert_refused(brokers, vhost, queue):
     with brokers.channel(2, vhost=vhost) as channel, pytest.raises(ChannelClosedByBroker, match=TAKEN):
         declare(channel, queue)
@@ -191,6 +200,27 @@ def test_a_process_of_the_broker_keeps_its_name(brokers, vhost, queue):
     assert brokers.evaluate(process) == before
 
 
+def test_a_queue_leaves_every_name_of_the_plugin_free(brokers):
+    """Also while a part is off or paused, which could otherwise never start again."""
+    names = set(plugins_names(brokers))
+    brokers.evaluate("[supervisor2:terminate_child({plugin_parts, N}, budgets) || N <- [node() | nodes()]].")
+
+    try:
+        for name in sorted(names):
+            vhost, _, queue = name.partition("_")
+            brokers.api("PUT", f"vhosts/{vhost}", {})
+            fill(brokers, vhost, queue)
+            assert_kept(brokers, vhost, queue)
+        replicas = brokers.evaluate("[Name || {Name, _} <- ra_directory:list_registered(quorum_queues)].")
+    finally:
+        started = brokers.evaluate(
+            "[element(1, supervisor2:restart_child({plugin_parts, N}, budgets)) || N <- [node() | nodes()]]."
+        )
+
+    assert names.isdisjoint(re.findall(r"\w+", replicas))
+    assert started == "[ok,ok,ok]"
+
+
 def test_every_protocol_is_refused(tmp_path):
     with broker_with_all_protocols(tmp_path, 71) as broker:
         team, session = Team(broker, "shop_eu"), "mqtt-subscription-meterqos1"
@@ -208,13 +238,10 @@ def test_every_protocol_is_refused(tmp_path):
 
 def test_no_process_that_is_newer_than_release_0_13_takes_a_queues_name(brokers):
     """An upgraded cluster may already have the queue `log` in the virtual host `audit`."""
-    found = brokers.evaluate(f"""
-        [Name || Name <- registered(), lists:member($_, atom_to_list(Name)), Pid <- [whereis(Name)], is_pid(Pid),
-                 application:get_application(Pid) =:= {{ok, {NAME}}}].
-    """)
-    earlier = "delayed_exchange_manager|plugin_part.*|quorum_(failover|progress|repair)|vhost_(budget|client_limits)"
+    earlier = "delayed_exchange_manager|plugin_part.*|quorum_(failover|repair)|vhost_budget"
     earlier += "|safeguard_(dead_letters|reconnects|watchdog)|temporary_queues_(absent|returned)"
 
-    names = re.findall(r"\w+", found)
+    brokers.evaluate("quorum_progress:stalled_seconds().")  # starts its process
+    names = plugins_names(brokers)
     assert "vhost_budget" in names
     assert [name for name in names if not re.fullmatch(earlier, name)] == []
