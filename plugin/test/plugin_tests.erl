@@ -10,6 +10,13 @@
 this_erlang_has_the_functions_that_the_plugin_calls_test() ->
     ?assertEqual([], [Call || {_, {Module, _, _} = Call} <- plugin_check:missing(), code:which(Module) =/= non_existing]).
 
+%% ---- The metadata store ----
+
+%% plugin_metadata says why.
+no_module_uses_khepris_fence_test() ->
+    ?assertEqual([], [Module || Beam <- plugin_check:own_beams(), {ok, {Module, [{atoms, Atoms}]}} <- [beam_lib:chunks(Beam, [atoms])],
+                                Module =/= ?MODULE, lists:keymember(fence, 2, Atoms)]).
+
 %% ---- Authorization ----
 
 every_form_of_a_backend_is_chained_once_test_() ->

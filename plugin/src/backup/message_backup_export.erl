@@ -36,7 +36,7 @@ run(Write, Rate, Format) ->
     %% While the metadata store restarts, queues seem not to exist.
     Store = whereis(rabbit_khepri:get_store_id()),
     try
-        rabbit_khepri:fence(?SILENCE) =:= ok orelse throw({failed, "the metadata store has no leader", []}),
+        plugin_metadata:catch_up(?SILENCE) =:= ok orelse throw({failed, "the metadata store has no leader", []}),
         rounds(1, #{}, #sink{write = Write, rate = Rate, format = Format}),
         check_peers(),
         is_process_alive(Store) orelse throw({failed, "the metadata store restarted", []}),

@@ -165,7 +165,7 @@ settle_share({QName, Tally}, Added, DelayQueue, #{shares := Key}) ->
 %% ---- Progress, in the queue's record. Release 0.3 knows only `restored`, the latest restore's key and position ----
 
 lookup(QName) ->
-    ok = rabbit_khepri:fence(?SILENCE),
+    ok = plugin_metadata:catch_up(?SILENCE),
     case rabbit_amqqueue:lookup(QName) of {ok, Q} -> Q; _ -> throw(queue_not_found) end.
 
 latest(Q) -> maps:get(restored, amqqueue:get_options(Q), {null, 0}).

@@ -94,7 +94,8 @@ pause(Q) ->
         _ = quorum_compat_marks:pause(amqqueue:get_name(Q), ?PAUSE),
 
         %% A leader that has not seen the mark yet would switch the queue back.
-        [{ok, ok}] ?= lists:usort(erpc:multicall(rabbit_nodes:list_running(), rabbit_khepri, fence, [?TIMEOUT], 2 * ?TIMEOUT)),
+        ([_ | _] = Running) ?= rabbit_nodes:list_running(),
+        ok ?= plugin_metadata:catch_up(Running, 2 * ?TIMEOUT),
         {ok, Paused} ?= quorum_compat_queue:lookup(amqqueue:get_name(Q)),
         true ?= is_paused(Paused),
 

@@ -23,7 +23,7 @@
 %% For the boot step, and for other nodes
 -export([register/0, unregister/0, figures/1]).
 %% For the other modules
--export([is_delay_queue/1, led_queues/0, leads/1, queue_of/1, exchange_of/1, exists/1, remove_if_unused/1, show_late/1, fence/1]).
+-export([is_delay_queue/1, led_queues/0, leads/1, queue_of/1, exchange_of/1, exists/1, remove_if_unused/1, show_late/1]).
 -export([client/0, consume/1, evict/1, is_consumer/1, stop_consuming/2, hear/2, settle/4, batches/2, deliver/4]).
 -export([is_stray/1, delay/1, due/1, size/1, left/1, released/1, expires/1, set_aside_ttl/1, targets/2]).
 
@@ -261,7 +261,7 @@ remove_if_unused(QName) ->
     XName = exchange_of(QName),
     locked(XName, fun() ->
         maybe
-            ok ?= fence(5000),
+            ok ?= plugin_metadata:catch_up(5000),
             {ok, Q} ?= rabbit_amqqueue:lookup(QName),
             {ok, 0} ?= quorum_compat_queue:query(Q, query_messages_total),
             false ?= exists(XName) orelse quorum_names:is_shared(QName),
@@ -506,21 +506,8 @@ fenced(Store) ->
     case get(failed) of
         At when is_integer(At), Now - At < 1000 -> false;
         _ ->
-            case fence(1000) of
+            case plugin_metadata:catch_up(1000) of
                 ok -> put(store, Store), look_again;
                 _ -> put(failed, erlang:monotonic_time(millisecond)), false
             end
-    end.
-
-%% Waits until this node has all metadata committed so far. It runs in a process of its own, because without a known leader
-%% Khepri's fence loops forever and ignores its timeout (add_applied_condition2/3, khepri_machine.erl 0.18).
-fence(Limit) ->
-    {Pid, Ref} = spawn_monitor(fun() -> exit({fenced, rabbit_khepri:fence(Limit)}) end),
-    receive
-        {'DOWN', Ref, _, _, {fenced, Answer}} -> Answer;
-        {'DOWN', Ref, _, _, Reason} -> {error, Reason}
-    after Limit + 500 ->
-        exit(Pid, kill),
-        erlang:demonitor(Ref, [flush]),
-        {error, timeout}
     end.

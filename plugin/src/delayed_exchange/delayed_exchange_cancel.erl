@@ -61,7 +61,7 @@ cancel(XName, Request) ->
 delay_queue(QName) ->
     maybe
         none ?= quorum_compat_queue:lookup(QName),
-        ok ?= delayed_exchange_broker:fence(?TIMEOUT),
+        ok ?= plugin_metadata:catch_up(?TIMEOUT),
         none ?= quorum_compat_queue:lookup(QName),
         no_exchange
     else

@@ -75,7 +75,7 @@ unless_taken(QName, Declare) ->
     end.
 
 if_free(QName, Declare) ->
-    case delayed_exchange_broker:fence(?FENCE) =:= ok andalso rivals(QName) of
+    case plugin_metadata:catch_up(?FENCE) =:= ok andalso rivals(QName) of
         [] -> Declare();
         [_ | _] -> {protocol_error, precondition_failed, ?TAKEN, ["a queue in another virtual host", internal(QName)]};
         false -> {protocol_error, internal_error, "the metadata store timed out; declare ~ts again", [rabbit_misc:rs(QName)]}

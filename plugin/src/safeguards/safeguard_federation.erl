@@ -38,7 +38,7 @@ without_cleanup(State) ->
 %% Whether it is certain that no link will use this one's queue again.
 is_abandoned(State) ->
     try
-        ok = delayed_exchange_broker:fence(?FENCE),
+        ok = plugin_metadata:catch_up(?FENCE),
         Own = rabbit_federation_util:deobfuscate_upstream(field(upstream, State)),
         Upstreams = upstreams(field(downstream_exchange, State)),
         is_renamed(State) orelse not lists:any(fun(Upstream) -> has_same_queue(Own, Upstream) end, Upstreams)
