@@ -35,7 +35,7 @@ from rabbitmq_ec2.drills.faults.node_loss import (
 )
 from rabbitmq_ec2.drills.faults.noisy_team import noisy_team
 from rabbitmq_ec2.drills.faults.random_rounds import random_rounds
-from rabbitmq_ec2.drills.faults.redeclaration import redeclare_during
+from rabbitmq_ec2.drills.faults.redeclaration import delete_redeclared, redeclare_during
 from rabbitmq_ec2.drills.faults.replacement import (
     roll,
     roll_at_once,
@@ -268,6 +268,7 @@ DRILLS: Sequence[Drill] = (
         "queues are deleted and declared again while a node is cut off from the two others",
         f"its consumers get only the new queues' messages; {HEALS}",
         redeclare_during("cut-links", "heal"),
+        clean_up=delete_redeclared,
     ),
     Drill(
         "api-hangs", "the management API of all nodes hangs for 120 s", UNNOTICED, hang_management_api(120), max_gap=2
@@ -380,7 +381,12 @@ DRILLS: Sequence[Drill] = (
         replaces_cluster=True,
     ),
     majority_loss_drill(
-        "random", "rounds of faults chosen by a seed", NOTHING_LOST, random_rounds, max_nacks=FROZEN_NACKS
+        "random",
+        "rounds of faults chosen by a seed",
+        NOTHING_LOST,
+        random_rounds,
+        max_nacks=FROZEN_NACKS,
+        clean_up=delete_redeclared,
     ),
 )
 

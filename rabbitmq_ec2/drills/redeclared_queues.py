@@ -28,7 +28,7 @@ def replace(channel: BlockingChannel, queue: str, bodies: Sequence[str]) -> None
         channel.basic_publish("", queue, body, pika.BasicProperties(delivery_mode=2), mandatory=True)
 
 
-def read_and_delete(channel: BlockingChannel, queue: str, count: int) -> list[str]:
+def read(channel: BlockingChannel, queue: str, count: int) -> list[str]:
     """As a consumer, which gets its messages from the replica on its own node."""
     bodies: list[str] = []
     tag = channel.basic_consume(queue, lambda *delivery: bodies.append(delivery[3].decode()), auto_ack=True)
@@ -39,14 +39,18 @@ def read_and_delete(channel: BlockingChannel, queue: str, count: int) -> list[st
     channel.connection.sleep(QUIET)
 
     channel.basic_cancel(tag)
-    channel.queue_delete(queue)
     return bodies
 
 
 def run(channel: BlockingChannel, step: str, queues: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
-    """`step` is `replace` or `read`. `queues` has the bodies to publish, or those that are expected."""
+    """`step` is `replace`, `read` or `delete`. `queues` has the bodies to publish, or those that are expected."""
     if step == "read":
-        return {queue: read_and_delete(channel, queue, len(bodies)) for queue, bodies in queues.items()}
+        return {queue: read(channel, queue, len(bodies)) for queue, bodies in queues.items()}
+
+    if step == "delete":
+        for queue in queues:
+            channel.queue_delete(queue)
+        return {}
 
     channel.confirm_delivery()
     for queue, bodies in queues.items():

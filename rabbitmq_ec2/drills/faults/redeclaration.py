@@ -57,6 +57,14 @@ def redeclare_during(outage: str, undo: str) -> Fault:
     return fault
 
 
+def delete_redeclared(cluster: WatchedCluster) -> None:
+    """Runs after the recovery. An earlier deletion can undo the agent's rebalance, and its next is 2 minutes later."""
+    try:
+        _step(cluster, "delete", 0, {LED_THERE: [], LED_ELSEWHERE: []})
+    except OperationError as error:  # a drill that has left the cluster broken still gets its report
+        cluster.mark(error.message)
+
+
 def _step(cluster: WatchedCluster, step: str, node: int, queues: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
     deployment = cluster.deployment
     is_plain = cluster.environment.access.amqp.plain

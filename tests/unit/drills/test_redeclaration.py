@@ -9,6 +9,7 @@ from unittest import mock
 import pytest
 
 from rabbitmq_ec2.drills import redeclared_queues
+from rabbitmq_ec2.drills.catalog import BY_NAME
 from rabbitmq_ec2.drills.faults import Options
 from rabbitmq_ec2.drills.faults.random_rounds import FAULTS
 from rabbitmq_ec2.drills.faults.redeclaration import LED_ELSEWHERE, LED_THERE, OLD
@@ -65,7 +66,23 @@ def test_queues_are_replaced_on_another_node_during_the_outage_and_read_on_the_r
     assert out != other
     assert cluster.lab.told == [f"replace {out}", f"replace {other}", *during, "healthy", f"read {out}"]
     assert [node for node, _ in cluster.thaws] == ([f"q-{out}"] if undo == "thaw" else [])
+
+
+@pytest.mark.parametrize("drill", ["redeclare-queues", "random"])
+def test_the_queues_stay_until_the_recovery_has_been_timed(drill):
+    cluster = Cluster()
+    dict(FAULTS)["redeclare-during-links-cut"](cluster, Options())
+    assert set(cluster.queues) == {LED_THERE, LED_ELSEWHERE}
+
+    BY_NAME[drill].clean_up(cluster)
     assert cluster.queues == {}
+
+
+def test_a_failed_cleanup_is_reported_and_raises_nothing():
+    cluster = Cluster(failing_step=1)
+    cluster.mark = mock.Mock()
+    BY_NAME["random"].clean_up(cluster)
+    assert cluster.mark.call_args.args[0].startswith("could not delete")
 
 
 def test_deleted_messages_in_place_of_confirmed_ones_fail_the_drill():
