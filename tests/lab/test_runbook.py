@@ -344,7 +344,7 @@ def test_a_virtual_host_that_is_not_declared_is_inspected_and_deleted(operator, 
 def test_no_command_was_left_out(operator):
     """test_stuck_teams.py and monitoring/test_stopped_queues.py cover two sections each.
 
-    upgrade/test_diverged_replicas.py covers the fifth.
+    upgrade/test_diverged_replicas.py and plugin/test_safeguard_leftovers.py cover one each.
     """
     sections = (PROJECT / "docs/runbook.md").read_text().split("\n## ")
     others = (
@@ -353,6 +353,7 @@ def test_no_command_was_left_out(operator):
         "Hung queues",
         "Consumers get no messages",
         "Diverged replicas",
+        "Leftover replicas",
     )
     own = "".join(section for section in sections if not section.startswith(others))
     assert {command for command in COMMANDS - operator.has_run if command in own} == NOT_RUN

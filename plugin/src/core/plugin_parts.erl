@@ -88,7 +88,7 @@ status() ->
     case rabbit:is_booted() of
         true -> #{node => node(), parts => #{Part => state(Part) || Part <- ?PARTS}, problem => problem(?SHOWN),
                   near_delivery_limit => safeguard_redeliveries:recent(), consumer_timeouts => safeguard_timeout_reports:recent(),
-                  dropped_messages => safeguard_dropped:recent(),
+                  dropped_messages => safeguard_dropped:recent(), leftover_replicas => safeguard_leftover_files:kept(),
                   left_out => plugin_optional:left_out(), migration_inlets => runs(migration_inlet),
                   inherits_dead_lettering => safeguard_inheritance:is_active(), shovels_wait => safeguard_shovels:is_active()};
         false -> null

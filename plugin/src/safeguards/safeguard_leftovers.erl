@@ -1,5 +1,5 @@
 %% Stops the replicas of quorum queues that were deleted while their node was away, and gives a node that has returned the
-%% replicas of the queues that were declared meanwhile. Its consumers get their messages from those. No file is deleted.
+%% replicas of the queues that were declared meanwhile. Its consumers get their messages from those.
 %%
 %% A queue is recorded, with its internal name and the IDs of its replicas, before they start. So a process that runs both
 %% before and after a consistent read that finds neither its name nor its ID belongs to no queue.
@@ -7,6 +7,8 @@
 -behaviour(gen_server).
 -include_lib("khepri/include/khepri.hrl").
 -export([start_link/0, init/1, handle_call/3, handle_cast/2, handle_info/2]).
+%% For safeguard_leftover_files
+-export([unrecorded/2, read_consistently/0]).
 -calls([{ra_directory, list_registered, 1}, {ra_directory, pid_of, 2}, {ra_counters, delete, 1}]).
 
 %% With an underscore, it could be a quorum queue's internal name.
@@ -60,7 +62,9 @@ check(HasReturned) ->
     Members = rabbit_nodes:list_members(),
     Peers = [Peer || Peer <- nodes(), lists:member(Peer, Members)],
     Unguarded = [Peer || {Peer, {ok, undefined}} <- lists:zip(Peers, erpc:multicall(Peers, erlang, whereis, [?SERVER], ?SOON))],
-    lists:foreach(fun(Peer) -> attempt(fun() -> stop_leftovers(Peer) end) end, Unguarded).
+    lists:foreach(fun(Peer) -> attempt(fun() -> stop_leftovers(Peer) end) end, Unguarded),
+
+    safeguard_leftover_files:sweep().
 
 %% A peer, the storage or the metadata store may not answer. The next check tries again.
 attempt(Fun) ->
@@ -84,6 +88,8 @@ stop_leftovers(Node) ->
          || {{Name, _} = Replica, Pid} <- Suspects, lists:member(Replica, Unrecorded), process(Node, Replica) =:= [Pid]]
     end.
 
+%% The replicas, each an internal name and an ID, whose ID none of these queues has.
+-spec unrecorded([{atom(), binary()}], [amqqueue:amqqueue()]) -> [{atom(), binary()}].
 unrecorded(Replicas, Queues) ->
     Recorded = #{Id => true || Q <- Queues, _ := Id <- quorum_names:recorded_ids(Q)},
     [Replica || {_, Id} = Replica <- Replicas, not is_map_key(Id, Recorded)].
@@ -101,12 +107,13 @@ stop(Node, {Name, _}, []) ->
     tell(Told, Name),
     %% Its Raft metrics have the same labels as the new queue's, and would hide them.
     erpc:call(Node, ra_counters, delete, [{Name, Node}], ?TIMEOUT);
+%% RabbitMQ deletes such a replica too, but only at its next start.
 stop(Node, {Name, Id}, [Q]) when Node =:= node() ->
     case plugin_parts:runs(quorum_repair) andalso can_spare_this_node(Q) of
         true ->
             logger:warning("Replacing a deleted queue's replica in ~ts", [rabbit_misc:rs(amqqueue:get_name(Q))]),
             ok = ra:stop_server(quorum_queues, {Name, Node}),
-            ra_directory:unregister_name(quorum_queues, Id);
+            safeguard_leftover_files:discard({Name, Id});
         false ->
             ok
     end;
@@ -140,6 +147,7 @@ tell(none, _) ->
     ok.
 
 %% From the store itself. RabbitMQ's cache of it is incomplete while the store restarts or receives a snapshot.
+-spec read_consistently() -> {ok, [amqqueue:amqqueue()]} | {error, term()}.
 read_consistently() ->
     Path = rabbit_db_queue:khepri_queue_path(?KHEPRI_WILDCARD_STAR, ?KHEPRI_WILDCARD_STAR),
     maybe

@@ -23,6 +23,7 @@ from rabbitmq_ec2.operations.status.activity_screen import teams_document, teams
 from rabbitmq_ec2.operations.status.connections import connection_status, describe
 from rabbitmq_ec2.operations.status.diverged_replicas import diverged_replicas
 from rabbitmq_ec2.operations.status.drift import declaration_status, orphan_line
+from rabbitmq_ec2.operations.status.leftover_replicas import leftover_replicas
 from rabbitmq_ec2.operations.status.queue_statistics import queue_statistics
 from rabbitmq_ec2.operations.status.queue_warnings import queue_warnings
 from rabbitmq_ec2.operations.status.screen import status_screen, summary, summary_lines
@@ -89,7 +90,7 @@ def _show_health(env: str, *, as_json: bool) -> None:
         connections, skew = connection_status(broker, seen.broker.running)
         statistics = cache(queue_statistics)
         teams, refusals = team_status(broker, statistics)
-        warnings += left_out_guards(seen.broker.plugin)
+        warnings += left_out_guards(seen.broker.plugin) + leftover_replicas(seen.broker.plugin)
         warnings += absent_queue_warnings(broker, seen.broker.running)
         warnings += skew + refusals + queue_warnings(broker, statistics) + unlistable_warnings(broker)
         try:

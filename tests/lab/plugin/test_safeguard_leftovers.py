@@ -3,7 +3,9 @@
 All cases share one absence, each with a queue of its own.
 """
 
+import re
 import time
+import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -15,12 +17,15 @@ from rabbitmq_ec2.drills import redeclared_queues
 from rabbitmq_ec2.operations.clients.broker import broker_at
 from rabbitmq_ec2.operations.clients.deployment import Credentials
 from rabbitmq_ec2.operations.status.diverged_replicas import diverged_replicas
+from rabbitmq_ec2.operations.status.leftover_replicas import leftover_replicas
 from tests.lab.backup.test_message_backup import Team
-from tests.lab.plugin.test_safeguard_names import CHANGE_RECORDED_ID, DELAYED
+from tests.lab.plugin.test_safeguard_names import CHANGE_RECORDED_ID, DELAYED, DELETE_RECORD
 from tests.lab.queues.absent_nodes import LOCAL, cut_off, frozen
 from tests.lab.queues.test_queue_semantics import eventually
 from tests.lab.support import brokers as plain
 from tests.lab.support.brokers import AMQP, API, broker_image, plain_brokers
+from tests.lab.upgrade.test_shared_names import rabbitmqctl
+from tests.releases import PROJECT
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("leftovers")]
 
@@ -72,6 +77,7 @@ CASES = {
     "of-vhost": Case(leader=3, vhost=RECREATED),
 }
 AFTER_RETURN = 4
+WITH_KNOWN_FILES = ("follower", "leader", "later-follower", "of-vhost", "only-replica")
 
 
 @pytest.fixture(scope="module")
@@ -137,6 +143,26 @@ def findings(brokers):
     return diverged_replicas(broker_at(f"http://127.0.0.1:{brokers.port(API)}", Credentials("guest", "guest")))
 
 
+def warnings(brokers):
+    return "\n".join(leftover_replicas(brokers.api("GET", "plugin-status")))
+
+
+def directory(brokers, number, vhost, queue):
+    """Of the queue's replica on that broker."""
+    replica = f"ra_directory:uid_of(quorum_queues, {NAME % (vhost, queue)})"
+    path = brokers.evaluate(f"unicode:characters_to_list(ra_env:server_data_dir(quorum_queues, {replica})).", number)
+    found = brokers.root / path.strip('"').lstrip("/")
+    assert (found / "config").exists()
+    return found
+
+
+def delete_files(brokers, number, internal_name):
+    """Runs the runbook's command."""
+    section = (PROJECT / "docs/runbook.md").read_text().split("## Leftover replicas\n")[1].split("\n## ")[0]
+    [command] = re.findall(r"^sudo rabbitmqctl (.*)$", section, re.MULTILINE)
+    return rabbitmqctl(brokers, command, {"INTERNAL_NAME": internal_name}, number).output.strip()
+
+
 @contextmanager
 def away(brokers, how):
     with cut_off(brokers, 3, [1, 2]) if how == "cut" else frozen(brokers, 3):
@@ -195,6 +221,7 @@ class Absence:
             publish(brokers, name, bodies("old", 0, case.old), case.leader, case.vhost, case.arguments)
 
         together(*((fill, name, case) for name, case in CASES.items() if case.arguments != EXPIRES))
+        self.files = {name: directory(brokers, 3, CASES[name].vhost, name) for name in WITH_KNOWN_FILES}
         together(
             *((fill, name, case) for name, case in CASES.items() if case.arguments == EXPIRES),
             (publish, brokers, "in-use", ["kept"], 3, VHOST, {"x-expires": 9000 if how == "cut" else 40000}),
@@ -274,12 +301,16 @@ def test_a_delayed_exchange_that_was_declared_again_works_on_the_returned_node(b
 
 def test_the_leftovers_are_stopped_and_a_live_replica_is_not(brokers, absence):
     eventually(lambda: brokers.evaluate(LEFTOVERS, 3) == "[]")
-    directory = f"ra_env:server_data_dir(quorum_queues, ra_directory:uid_of(quorum_queues, {VHOST}_follower))"
-    assert brokers.evaluate(f"filelib:is_dir({directory}).", 3) == "true"
 
     assert brokers.evaluate(f"pid_to_list(whereis({VHOST}_live)).", 3) == absence.live_replica
     assert consume(brokers, "live", 3, 20) == bodies("live", 0, 20)
     assert findings(brokers) == ([], [])
+
+
+def test_a_leftovers_files_are_deleted_if_its_majority_is_gone_and_otherwise_named(brokers, absence):
+    eventually(lambda: [name for name, files in absence.files.items() if files.exists()] == ["only-replica"])
+    expected = f"b3@localhost keeps the files of replicas that belong to no queue: {VHOST}_only-replica; see"
+    eventually(lambda: warnings(brokers).startswith(expected))
 
 
 def test_a_stopped_leftover_has_no_raft_metrics(brokers, absence):
@@ -335,21 +366,30 @@ def test_choosing_a_name_does_not_wait_for_the_absent_node(absence):
 
 
 def test_a_renamed_queue_can_shrink_and_grow_and_its_name_is_used_again(brokers, absence):
-    publish(brokers, "follower", [])
-    delete(brokers, "follower")
-    publish(brokers, "follower", [])
-    internal = brokers.evaluate(NAME % (VHOST, "follower") + ".")
-    assert internal.startswith(f"'{VHOST}-follower~")
+    """The usual name stays taken by the files that the third node has kept."""
+    publish(brokers, "only-replica", [])
+    delete(brokers, "only-replica")
+    publish(brokers, "only-replica", [])
+    internal = brokers.evaluate(NAME % (VHOST, "only-replica") + ".")
+    assert internal.startswith(f"'{VHOST}-only-replica~")
 
-    delete(brokers, "follower")
-    publish(brokers, "follower", ["kept"])
-    assert brokers.evaluate(NAME % (VHOST, "follower") + ".") == internal
+    delete(brokers, "only-replica")
+    publish(brokers, "only-replica", ["kept"])
+    assert brokers.evaluate(NAME % (VHOST, "only-replica") + ".") == internal
 
-    brokers.api("DELETE", f"queues/quorum/{VHOST}/follower/replicas/delete", {"node": "b2@localhost"})
-    grow = {"strategy": "all", "vhost_pattern": f"^{VHOST}$", "queue_pattern": "^follower$"}
+    brokers.api("DELETE", f"queues/quorum/{VHOST}/only-replica/replicas/delete", {"node": "b2@localhost"})
+    grow = {"strategy": "all", "vhost_pattern": f"^{VHOST}$", "queue_pattern": "^only-replica$"}
     brokers.api("POST", "queues/quorum/replicas/on/b2@localhost/grow", grow)
-    assert len(brokers.api("GET", f"queues/quorum/{VHOST}/follower/status")) == 3
-    assert consume(brokers, "follower", 2, 1) == ["kept"]
+    assert len(brokers.api("GET", f"queues/quorum/{VHOST}/only-replica/status")) == 3
+    assert consume(brokers, "only-replica", 2, 1) == ["kept"]
+
+
+def test_the_runbook_deletes_the_files_that_a_node_has_kept(brokers, absence):
+    assert delete_files(brokers, 3, f"{VHOST}_only-replica") == "ok"
+    assert not absence.files["only-replica"].exists()
+
+    brokers.evaluate(CHECK_NOW, 3)
+    eventually(lambda: not warnings(brokers))
 
 
 @contextmanager
@@ -437,6 +477,7 @@ def test_a_replica_that_its_queue_does_not_know_is_named_and_replaced_unless_the
             for number in numbers:
                 brokers.evaluate(CHANGE_RECORDED_ID % ("/", queue), number)
         before = brokers.evaluate(processes, 3)
+        files = {queue: directory(brokers, 3, "/", queue) for queue in changed}
 
         [everywhere, on_one], _ = findings(brokers)
         assert everywhere.startswith("quorum queue all in / has diverged on b1@localhost, b2@localhost, b3@localhost,")
@@ -445,9 +486,85 @@ def test_a_replica_that_its_queue_does_not_know_is_named_and_replaced_unless_the
     brokers.evaluate(CHECK_NOW, 3)
     eventually(lambda: findings(brokers) == ([everywhere], []))
     assert brokers.evaluate(processes, 3) == before
+    assert [queue for queue in changed if files[queue].exists()] == ["all"]
     for queue in changed:
         assert consume(brokers, queue, 3, 1, "/") == ["kept"]
         brokers.api("DELETE", f"queues/%2F/{queue}")
+
+
+SWEEP = "safeguard_leftover_files:sweep()."
+LEAVE_ONLY_A_STOPPED_REPLICA = """
+ok = ra:stop_server(quorum_queues, {'%2F_last', node()}),
+[ok = ra:force_delete_server(quorum_queues, {'%2F_last', Node}) || Node <- nodes()].
+"""
+
+
+def test_the_last_replica_of_an_existing_queue_keeps_its_files(brokers):
+    publish(brokers, "last", ["kept"], 1, "/")
+    files = directory(brokers, 3, "/", "last")
+    brokers.evaluate(LEAVE_ONLY_A_STOPPED_REPLICA, 3)
+
+    brokers.evaluate(SWEEP, 3)
+    assert "no leftover replica of that name" in delete_files(brokers, 3, "%2F_last")
+    assert (files / "config").exists()
+    assert "last" not in warnings(brokers)
+
+    brokers.evaluate(DELETE_RECORD % ("/", "last"), 3)
+    brokers.evaluate(SWEEP, 3)
+    eventually(lambda: not files.exists())
+
+
+def test_a_queue_that_has_lost_only_its_record_keeps_its_files(brokers):
+    publish(brokers, "unrecorded", ["kept"], 1, "/")
+    files = [directory(brokers, number, "/", "unrecorded") for number in (1, 2, 3)]
+
+    brokers.evaluate(DELETE_RECORD % ("/", "unrecorded"))
+    together(*((brokers.evaluate, CHECK_NOW, number) for number in (1, 2, 3)))
+    eventually(lambda: warnings(brokers).count("%2F_unrecorded") == 3)
+    assert all((one / "config").exists() for one in files)
+
+
+LEAD_METADATA = """
+Store = {rabbitmq_metadata, node()},
+ra:transfer_leadership(Store, Store),
+timer:sleep(200),
+maps:get(state, ra:key_metrics(Store)).
+"""
+DELAY_QUEUE = 'rabbit_misc:r(<<"/">>, queue, <<"amq.delayed.revived">>)'
+DECLARE_DELAY_QUEUE = f"""
+ok = sys:suspend(delayed_exchange_manager),
+Arguments = [{{<<"x-queue-type">>, longstr, <<"quorum">>}}, {{<<"x-quorum-initial-group-size">>, long, 1}},
+             {{<<"x-queue-leader-locator">>, longstr, <<"client-local">>}}],
+{{new, _}} = rabbit_amqqueue:declare({DELAY_QUEUE}, true, false, Arguments, none, <<"test">>), ok.
+"""
+"""That of a deleted exchange, without the worker that would remove it.
+
+With one member, it answers on a node that is cut off, as any queue does once that node is back.
+"""
+
+
+def test_the_metadata_stores_former_leader_neither_deletes_nor_answers_by_what_it_knew(brokers, request):
+    def cancel():
+        with pytest.raises(urllib.error.HTTPError, match="503"):
+            brokers.api("POST", "delayed-messages/cancel", {"vhost": "/", "exchange": "unseen", "id": "1"}, number=3)
+
+    def remove():
+        assert brokers.evaluate(f"delayed_exchange_broker:remove_if_unused({DELAY_QUEUE}).", 3) == "kept"
+        assert brokers.evaluate("is_pid(whereis('%2F_amq.delayed.revived')).", 3) == "true"
+
+    brokers.evaluate(DECLARE_DELAY_QUEUE, 3)
+    request.addfinalizer(lambda: brokers.evaluate("sys:resume(delayed_exchange_manager).", 3))
+    eventually(lambda: brokers.evaluate(LEAD_METADATA, 3) == "leader")
+
+    with away(brokers, "cut"):
+        with brokers.channel() as channel:
+            for exchange in ("revived", "unseen"):
+                channel.exchange_declare(exchange, **DELAYED)
+        assert brokers.evaluate("maps:get(state, ra:key_metrics({rabbitmq_metadata, node()})).", 3) == "leader"
+        together((cancel,), (remove,))
+
+    assert brokers.evaluate("plugin_metadata:catch_up([node() | nodes()], 30000).") == "ok"
+    assert brokers.evaluate('rabbit_exchange:exists(rabbit_misc:r(<<"/">>, exchange, <<"unseen">>)).', 3) == "true"
 
 
 def test_the_drills_client_reads_what_it_has_published_last(brokers):
