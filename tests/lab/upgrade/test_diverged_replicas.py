@@ -20,10 +20,11 @@ OLD, NEW = bodies("old", 0, 20), bodies("confirmed", 0, 30)
 LOAD_PLUGIN = f"{{ok, Modules}} = application:get_key({NAME}, modules), code:ensure_modules_loaded(Modules)."
 """The brokers share their files, so each must keep the code with which it has started."""
 
-RECORD_OWN_ID = f"""
+RECORD_LEFTOVERS_ID = f"""
+Id = erpc:call(b3@localhost, ra_directory, uid_of, [quorum_queues, {VHOST}_spread]),
 rabbit_amqqueue:update(rabbit_misc:r(<<"{VHOST}">>, queue, <<"spread">>), fun(Q) ->
     #{{nodes := Ids}} = State = amqqueue:get_type_state(Q),
-    amqqueue:set_type_state(Q, State#{{nodes := Ids#{{node() := ra_directory:uid_of(quorum_queues, {VHOST}_spread)}}}})
+    amqqueue:set_type_state(Q, State#{{nodes := Ids#{{b3@localhost := Id}}}})
 end), ok.
 """
 """As if a leftover had passed its messages on to a member that the queue knows."""
@@ -66,7 +67,7 @@ def test_the_runbook_repairs_a_diverged_replica_and_a_renamed_queue_outlasts_a_r
             publish(brokers, name, OLD, 2)
         declare_again_without_third(brokers, 2, "joined", "spread")
         until(lambda: brokers.evaluate("length(nodes()).", 3) == "2", "the return")
-        brokers.evaluate(RECORD_OWN_ID, 3)
+        brokers.evaluate(RECORD_LEFTOVERS_ID)  # the third node would update the record that it knew before
         printed = rabbitmqctl(brokers, find, {}, 1).output
         assert re.findall(r'queue,<<"(\w+)">>},\s*(\w+)@', printed) == [("joined", "b3")], printed
         assert findings(brokers) == ([], [])
