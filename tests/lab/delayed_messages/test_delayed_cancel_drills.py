@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.lab.delayed_messages.cancellations import EXCHANGE, Exchange, declare, schedule
+from tests.lab.delayed_messages.cancellations import EXCHANGE, FRONT, Exchange, declare, schedule
 from tests.lab.monitoring.test_messages import Team
 from tests.lab.queues.combinations.letter_tools import await_ready, drained, ids
 from tests.lab.queues.test_queue_semantics import eventually
@@ -93,6 +93,7 @@ def test_nothing_is_canceled_during_an_upgrade_and_a_downgrade_revives_nothing(t
         with brokers.channel() as channel:
             for name in ("new and canceled", "new and kept"):
                 schedule(channel, name, 40_000)
+            schedule(channel, "a copy", 40_000, exchange=FRONT, expiration="600000")
         assert later.cancel("new and canceled") == "canceled"
 
         # One is due on the old release alone.
@@ -103,7 +104,7 @@ def test_nothing_is_canceled_during_an_upgrade_and_a_downgrade_revives_nothing(t
         later.await_waiting(1, 60)
         assert [stored(brokers, number) for number in (1, 2, 3)] == [["old and kept"]] * 3
         with brokers.channel() as channel:
-            assert set(ids(drained(channel, "due"))) == {"new and kept"}
+            assert set(ids(drained(channel, "due"))) == {"new and kept", "a copy"}
 
 
 def test_one_of_a_million_shuffled_messages_is_found_and_canceled(tmp_path):
