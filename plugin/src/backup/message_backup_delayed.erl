@@ -17,7 +17,7 @@ mark(QName, Index) ->
 %% The last Raft index that a delay queue has applied; -1 for another queue, or if it does not answer.
 last_index(Q) ->
     try
-        true = delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q)),
+        true = delayed_exchange_queue:is_delay_queue(amqqueue:get_name(Q)),
         {ok, Leader} = quorum_compat_queue:confirm_leader(amqqueue:get_pid(Q), 5000),
         quorum_compat_queue:applied(Leader, 5000)
     catch _:_ -> -1
@@ -43,7 +43,7 @@ waiting_after(Q, Origins) ->
 %% Served are the queues that have it from another restore. It is `served` if it is for no other.
 fate(Message, DelayQueue, For, WaitingAfter, Served) ->
     Left = left(Message, DelayQueue),
-    IsWaiting = WaitingAfter =/= never andalso delayed_exchange_broker:due(Message) > WaitingAfter,
+    IsWaiting = WaitingAfter =/= never andalso delayed_exchange_message:due(Message) > WaitingAfter,
     Add = fun(_) when IsWaiting -> waiting; (Targets) -> {add, only_for(Targets, Message)} end,
     case For =:= all orelse targets(Left, Message, DelayQueue) of
         unknown -> throw(queue_is_full_or_unavailable);
@@ -61,23 +61,23 @@ reaches(Message, DelayQueue, QName) ->
 
 %% An earlier restore may have chosen a message's queues. They are named with the virtual host that they had then.
 left(Message, #resource{virtual_host = VHost}) ->
-    case delayed_exchange_broker:left(Message) of
+    case delayed_exchange_message:left(Message) of
         all -> all;
         Left -> [{QName#resource{virtual_host = VHost}, Details} || {QName, Details} <- Left]
     end.
 
 targets(all, Message, DelayQueue) ->
-    delayed_exchange_broker:targets(delayed_exchange_broker:exchange_of(DelayQueue), delayed_exchange_broker:released(Message));
+    delayed_exchange_message:targets(delayed_exchange_queue:exchange_of(DelayQueue), delayed_exchange_message:released(Message));
 targets(Left, _, _) -> [Target || {QName, _} = Target <- Left, rabbit_amqqueue:exists(QName)].
 
-%% Sets the annotation that delayed_exchange_broker:left/1 reads. The TTL is paused here, because a worker that paused it
+%% Sets the annotation that delayed_exchange_message:left/1 reads. The TTL is paused here, because a worker that paused it
 %% would drop the annotation.
 only_for(all, Message) -> Message;
 only_for(Targets, Message) ->
-    Paused = case delayed_exchange_broker:expires(Message) of
-                 true -> delayed_exchange_broker:set_aside_ttl(Message);
+    Paused = case delayed_exchange_message:expires(Message) of
+                 true -> delayed_exchange_message:set_aside_ttl(Message);
                  false -> Message
              end,
     Restricted = mc:set_annotation(delayed_exchange_left, Targets, Paused),
-    Targets = delayed_exchange_broker:left(Restricted),
+    Targets = delayed_exchange_message:left(Restricted),
     Restricted.

@@ -66,7 +66,7 @@ rounds(Round, Copied, Sink) ->
     Second = sweep(logs(rabbit_amqqueue:list_durable()), last, Sink),
     map_size(Second) =:= 0 andalso get_keys(unreadable) =/= [] andalso throw({failed, "no queue can be read", []}),
     %% Delayed messages first: they are then also restored first, and are less likely to be late.
-    {Delayed, Others} = lists:partition(fun({QName, _}) -> delayed_exchange_broker:is_delay_queue(QName) end,
+    {Delayed, Others} = lists:partition(fun({QName, _}) -> delayed_exchange_queue:is_delay_queue(QName) end,
                                         lists:sort(maps:keys(Second))),
     Moved = [{QName, Gone}
              || {QName, _} = Log <- Delayed ++ Others,
@@ -100,7 +100,7 @@ wanted({Seen, Live}, Last, Copied) ->
 %% {compacted, HowMany} if entries were settled and gone before they were read.
 copy(_, [], _) -> complete;
 copy({#resource{virtual_host = VHost, name = Name} = QName, _} = Log, Ranges, #sink{write = Write, format = Format} = Sink) ->
-    Mark = [One || Format > 1, delayed_exchange_broker:is_delay_queue(QName),
+    Mark = [One || Format > 1, delayed_exchange_queue:is_delay_queue(QName),
                    One <- message_backup_delayed:mark(QName, element(2, lists:last(Ranges)))],
     Write(frame($Q, rabbit_json:encode(message_backup_text:escape([VHost, Name | Mark])))),
     case ask(Log, {copy, Ranges}, Sink) of

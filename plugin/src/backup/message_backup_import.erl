@@ -62,7 +62,7 @@ parse(Request) ->
         #{<<"backup">> := <<Key/binary>>, <<"first">> := First, <<"messages">> := Text} = Fields = rabbit_json:decode(Request),
         Origins = maps:get(<<"origins">>, Fields, []),
         Via = message_backup_text:unescape(maps:get(<<"via">>, Fields, none)),
-        true = is_integer(First) andalso is_list(Origins) andalso (Via =:= none orelse delayed_exchange_broker:is_delay_queue(Via)),
+        true = is_integer(First) andalso is_list(Origins) andalso (Via =:= none orelse delayed_exchange_queue:is_delay_queue(Via)),
         #{key => Key, first => First, messages => messages(base64:decode(Text)),
           running => maps:get(<<"running">>, Fields, false) =:= true, origins => Origins, via => Via,
           was_empty => maps:get(<<"was_empty">>, Fields, false) =:= true,
@@ -84,7 +84,7 @@ append_new(QName, #{first := First, messages := Messages, via := Via, key := Key
             || {Number, Message} <- lists:enumerate(First, Messages),
                Number >= Done orelse message_backup_skipped:has(Number, Tally), not lists:member(Number, Ahead)],
     Shares = shares(Q, Request),
-    Fates = case delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Into)) of
+    Fates = case delayed_exchange_queue:is_delay_queue(amqqueue:get_name(Into)) of
                 true -> delayed_fates(Open, Into, QName, Tally, Shares, Request);
                 false -> [{Number, {add, Message}} || {Number, Message} <- Open]
             end,
@@ -145,7 +145,7 @@ delayed_fates(Open, Into, QName, #{waiting_after := WaitingAfter} = Tally, Share
 shares(_, #{shares := none}) -> [];
 shares(DelayQueue, #{shares := Key}) ->
     [{amqqueue:get_name(Q), Tally} || Q <- rabbit_amqqueue:list(amqqueue:get_vhost(DelayQueue)), #{Key := Tally} <- [tallies(Q)],
-                                      not delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q))].
+                                      not delayed_exchange_queue:is_delay_queue(amqqueue:get_name(Q))].
 
 is_settled(Number, #{position := Position} = Tally) -> Number < Position andalso not message_backup_skipped:has(Number, Tally).
 
@@ -261,14 +261,14 @@ fit([], _, _, Fitting) -> {lists:reverse(Fitting), []}.
 
 %% A classic queue counts only bodies (will_overflow/2, rabbit_amqqueue_process.erl).
 counted_size(rabbit_classic_queue, Message) -> element(2, mc:size(Message));
-counted_size(_, Message) -> delayed_exchange_broker:size(Message).
+counted_size(_, Message) -> delayed_exchange_message:size(Message).
 
 %% ---- Publishing ----
 
 %% Returns the numbers that were refused, and those that got no answer.
 publish(Q, New, IsLimited) ->
     {Client, Open, Full} = lists:foldl(fun(Numbered, Acc) -> publish(Q, Numbered, IsLimited, Acc) end,
-                                       {delayed_exchange_broker:client(), maps:from_list(New), []}, New),
+                                       {delayed_exchange_client:client(), maps:from_list(New), []}, New),
     confirms(Client, maps:without(Full, Open), Full).
 
 %% A full quorum queue's backup exceeds its limit, which unacknowledged messages do not count toward. Only the queue's
@@ -289,7 +289,7 @@ confirms(_, Open, Refused) when map_size(Open) =:= 0 -> {Refused, []};
 confirms(Client0, Open, Refused) ->
     receive
         {'$gen_cast', {queue_event, _, _} = Event} ->
-            {ok, Client, News} = delayed_exchange_broker:hear(Event, Client0),
+            {ok, Client, News} = delayed_exchange_client:hear(Event, Client0),
             confirms(Client, maps:without([N || {_, Numbers} <- News, N <- Numbers], Open),
                      [N || {refused, Numbers} <- News, N <- Numbers] ++ Refused)
     after ?SILENCE -> {Refused, maps:keys(Open)}

@@ -31,7 +31,7 @@ check({mc, Protocol, Data, #{} = Annotations}) ->
     Message = {mc, Protocol, Data, maps:map(fun bounded/2, Annotations)},
     true = lists:member(Protocol, [mc_amqpl, mc_amqp, mc_mqtt]) andalso is_data(Message),
     true = lists:all(fun(N) -> N =:= undefined orelse is_integer(N) end,
-                     [delayed_exchange_broker:size(Message), mc:ttl(Message), mc:priority(Message),
+                     [delayed_exchange_message:size(Message), mc:ttl(Message), mc:priority(Message),
                       mc:get_annotation(rts, Message), mc:get_annotation(dt, Message)]),
     Message.
 

@@ -177,7 +177,7 @@ sum(Budgets, Reports) ->
 
 %% {Bytes, IsConsumed}. A delayed exchange's queue always has a consumer, which says nothing about its draining.
 -spec entry(rabbit_amqqueue:name(), non_neg_integer(), non_neg_integer()) -> {non_neg_integer(), boolean()}.
-entry(QName, Bytes, Consumers) -> {Bytes, Consumers > 0 andalso not delayed_exchange_broker:is_delay_queue(QName)}.
+entry(QName, Bytes, Consumers) -> {Bytes, Consumers > 0 andalso not delayed_exchange_queue:is_delay_queue(QName)}.
 
 led_queues(Budgets) ->
     Match = [{{rabbit_misc:r('$1', queue, '_'), '_', 0}, [{is_map_key, '$1', {const, Budgets}}], ['$_']}],

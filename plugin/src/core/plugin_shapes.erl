@@ -42,13 +42,13 @@ failing(Checks) ->
 
 messages() ->
     Msg = message(),
-    Late = delayed_exchange_broker:due(Msg) - delayed_exchange_time:now(),
+    Late = delayed_exchange_message:due(Msg) - delayed_exchange_time:now(),
     true = Late > 50000 andalso Late =< 60000,
     timer:sleep(2),
-    true = delayed_exchange_broker:due(mc:record_death(rejected, <<"q">>, Msg)) > delayed_exchange_broker:due(Msg),
-    Waiting = delayed_exchange_broker:set_aside_ttl(Msg),
-    {false, false} = {delayed_exchange_broker:is_stray(Waiting), delayed_exchange_broker:expires(Waiting)},
-    Released = delayed_exchange_broker:released(Waiting),
+    true = delayed_exchange_message:due(mc:record_death(rejected, <<"q">>, Msg)) > delayed_exchange_message:due(Msg),
+    Waiting = delayed_exchange_message:set_aside_ttl(Msg),
+    {false, false} = {delayed_exchange_message:is_stray(Waiting), delayed_exchange_message:expires(Waiting)},
+    Released = delayed_exchange_message:released(Waiting),
     {{_, -60000}, 7} = {mc:x_header(<<"x-delay">>, Released), mc:ttl(Released)}.
 
 %% Its rows are a record, which the compiler checks. Only `verify` can see whether it still lists delayed exchanges.
@@ -79,7 +79,7 @@ replacing(Empty) ->
     [Key] = maps:keys(ask(query_consumers, Queue)),
     [{0, {2, Expiring} = Entry}] = answer(get_checked_out, [Key, 0, 1], Version, State),
     true = is_integer(rabbit_fifo:get_header(expiry, Expiring)),
-    Copy = delayed_exchange_broker:set_aside_ttl(message()),
+    Copy = delayed_exchange_message:set_aside_ttl(message()),
     Replace = {replace, Key, 0, Entry, Copy},
     Copy = rabbit_fifo:get_msg_from_cmd(quorum_compat_queue:make(Replace)),
 
@@ -145,7 +145,7 @@ new(Version) ->
                expires => ?LEASE, max_length => 3, overflow_strategy => reject_publish},
     {Version, 0, (rabbit_fifo:which_module(Version)):init(Config)}.
 
-with_message(Queue) -> command({enqueue, delayed_exchange_broker:set_aside_ttl(message())}, Queue).
+with_message(Queue) -> command({enqueue, delayed_exchange_message:set_aside_ttl(message())}, Queue).
 with_consumer(Queue) -> command({prefetch, {?TAG, self()}, 1, [{<<"x">>, bool, true}], <<"user">>}, Queue).
 
 command(Command, Queue) -> applied(quorum_compat_queue:make(Command), Queue).
@@ -183,7 +183,7 @@ of_replica(Q) ->
      {delayed_exchange, "Raft state",
       fun() ->
           {Ra, Leader} = ra_leaderboard:lookup_leader(Ra),
-          true = delayed_exchange_broker:leads(amqqueue:get_name(Q)) =:= (Leader =:= node()),
+          true = delayed_exchange_queue:leads(amqqueue:get_name(Q)) =:= (Leader =:= node()),
           #{state := _, last_index := _, commit_index := _, snapshot_index := _, last_applied := _} =
               ra:key_metrics({Ra, node()})
       end}]

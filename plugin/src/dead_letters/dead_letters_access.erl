@@ -18,7 +18,7 @@ may_replay(#user{tags = Tags} = User, VHost, Origin, Msg) ->
 
 routed_by(VHost, {Queue, _} = Origin) ->
     case delayed_exchange_unroutable:is_origin(Origin) of
-        true -> [delayed_exchange_broker:exchange_of(rabbit_misc:r(VHost, queue, Queue))];
+        true -> [delayed_exchange_queue:exchange_of(rabbit_misc:r(VHost, queue, Queue))];
         false -> []
     end.
 

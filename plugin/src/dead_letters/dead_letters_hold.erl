@@ -38,7 +38,7 @@ open(Q, Check) ->
     Spec = #{no_ack => false, channel_pid => self(), limiter_pid => none, limiter_active => false, mode => {credited, 0},
              consumer_tag => ?TAG, exclusive_consume => false, args => [{<<"x-consumer-timeout">>, long, ?DAY}],
              ok_msg => undefined, acting_user => ?INTERNAL_USER},
-    {ok, Client} = rabbit_queue_type:consume(Q, Spec, delayed_exchange_broker:client()),
+    {ok, Client} = rabbit_queue_type:consume(Q, Spec, delayed_exchange_client:client()),
     #hold{queue = QName, client = Client, check = Check, bytes = ready_bytes(QName)}.
 
 %% For each message, what remove/2 needs, or `elsewhere` if another consumer has or had it.
@@ -113,14 +113,14 @@ await(Total, {_, #hold{received = Received}} = Complete) when Received >= Total 
 await(Total, {New, #hold{client = Client0} = Hold}) ->
     receive
         {'$gen_cast', {queue_event, _, _} = Event} ->
-            {ok, Client, News} = delayed_exchange_broker:hear(Event, Client0),
+            {ok, Client, News} = delayed_exchange_client:hear(Event, Client0),
             await(Total, lists:foldl(fun note/2, {New, Hold#hold{client = Client}}, News))
     after ?SILENCE -> {New, Hold}
     end.
 
 note({message, Id, Msg}, {New, #hold{bytes = Bytes} = Hold}) ->
     {New#{Id => dead_letters_message:fingerprint(Msg)},
-     Hold#hold{received = Id + 1, bytes = Bytes - delayed_exchange_broker:size(Msg)}}.
+     Hold#hold{received = Id + 1, bytes = Bytes - delayed_exchange_message:size(Msg)}}.
 
 keep({Fingerprint, One}, #hold{held = Held} = Hold) ->
     Hold#hold{held = Held#{Fingerprint => [One | maps:get(Fingerprint, Held, [])]}}.

@@ -20,7 +20,7 @@
 -spec open(rabbit_amqqueue:name(), Force :: boolean()) -> target().
 open(#resource{name = <<>>}, _) -> no_origin;
 open(QName, Force) ->
-    case {delayed_exchange_broker:is_delay_queue(QName), rabbit_amqqueue:lookup(QName)} of
+    case {delayed_exchange_queue:is_delay_queue(QName), rabbit_amqqueue:lookup(QName)} of
         {true, _} -> no_origin;
         {_, {ok, Q}} -> try inspect(Q, Force) catch _:_ -> unavailable end;
         _ -> missing
@@ -45,7 +45,7 @@ inspect(Q, Force) ->
 %% Reserves space for a message.
 -spec admit(mc:state(), target()) -> {done | obstacle(), target()}.
 admit(Msg, #target{room = {Messages, Bytes, TakesAnySize}} = Target) ->
-    case delayed_exchange_broker:size(Msg) of
+    case delayed_exchange_message:size(Msg) of
         Size when Messages > 0, Size =< Bytes orelse TakesAnySize -> {done, Target#target{room = {Messages - 1, Bytes - Size, false}}};
         _ -> {full, full}
     end;

@@ -35,7 +35,7 @@ expiry_timestamp(_) -> never.
 %% `configure` stays allowed for passive declarations. RabbitMQ itself refuses to declare or delete such a queue.
 check_resource_access(#auth_user{username = Username}, Resource, Permission, _) ->
     put({?MODULE, username}, Username),
-    case Permission =/= configure andalso delayed_exchange_broker:is_delay_queue(Resource) of
+    case Permission =/= configure andalso delayed_exchange_queue:is_delay_queue(Resource) of
         true -> {false, "the queue belongs to its delayed exchange"};
         false -> true
     end.

@@ -41,7 +41,7 @@
 
 -spec cancel(rabbit_exchange:name(), request()) -> outcome().
 cancel(XName, Request) ->
-    QName = delayed_exchange_broker:queue_of(XName),
+    QName = delayed_exchange_queue:queue_of(XName),
     maybe
         {ok, Q} ?= delay_queue(QName),
         ok ?= all_nodes_take_part(),
@@ -82,7 +82,7 @@ all_nodes_take_part() ->
 run(Q, #{id := Id, dry_run := IsDryRun} = Request, Caller) ->
     QName = amqqueue:get_name(Q),
     Answer = fun(Outcome) ->
-                     audit(Outcome, delayed_exchange_broker:exchange_of(QName), Request),
+                     audit(Outcome, delayed_exchange_queue:exchange_of(QName), Request),
                      Caller ! {self(), Outcome},
                      ok
              end,
@@ -217,10 +217,10 @@ read([#{index := Index} | Places], Fetcher0, #job{queue = Q} = Job) ->
     end.
 
 note(Index, Msg, #job{id = Id, read = Read, originals = Originals} = Job) ->
-    case inspect_message:has_own_id(Msg, Id) andalso not delayed_exchange_broker:is_stray(Msg) of
+    case inspect_message:has_own_id(Msg, Id) andalso not delayed_exchange_message:is_stray(Msg) of
         true ->
-            Job#job{read = Read#{Index => delayed_exchange_broker:due(Msg)},
-                    originals = [Index || delayed_exchange_broker:expires(Msg)] ++ Originals};
+            Job#job{read = Read#{Index => delayed_exchange_message:due(Msg)},
+                    originals = [Index || delayed_exchange_message:expires(Msg)] ++ Originals};
         false ->
             Job#job{read = Read#{Index => other}}
     end.

@@ -19,7 +19,7 @@ check_method(_) -> ok.
 %% The default exchange reaches any queue: by routing key, by CC or BCC header, or by AMQP 1.0 address.
 check_message(Msg, Protocol) ->
     [refuse(Protocol, ?REFUSAL, [Key]) || mc:exchange(Msg) =:= <<>>, Key <- mc:routing_keys(Msg),
-                                          delayed_exchange_broker:is_delay_queue(Key)].
+                                          delayed_exchange_queue:is_delay_queue(Key)].
 
 check_topics(XName, Msg, #{protocol := Protocol} = Context) ->
     maybe
@@ -29,7 +29,7 @@ check_topics(XName, Msg, #{protocol := Protocol} = Context) ->
 
 %% Refuses a binding from a delayed exchange to a delay queue, however it is created.
 check_binding(#binding{destination = To}) ->
-    case delayed_exchange_broker:is_delay_queue(To) of
+    case delayed_exchange_queue:is_delay_queue(To) of
         true -> {error, {binding_invalid, ?REFUSAL, [To#resource.name]}};
         false -> ok
     end.
@@ -40,11 +40,11 @@ remove_bindings() ->
          logger:warning("Removing the binding from ~ts: " ?REFUSAL, [rabbit_misc:rs(From), QName#resource.name]),
          rabbit_binding:remove(Binding, ?INTERNAL_USER)
      end || #binding{source = From, destination = QName} = Binding <- rabbit_binding:list_explicit(),
-            delayed_exchange_broker:is_delay_queue(QName)].
+            delayed_exchange_queue:is_delay_queue(QName)].
 
 %% RabbitMQ strips line breaks from names after the interceptors have run.
 check_name(Name) ->
-    delayed_exchange_broker:is_delay_queue(<< <<C>> || <<C>> <= Name, C =/= $\n, C =/= $\r >>) andalso
+    delayed_exchange_queue:is_delay_queue(<< <<C>> || <<C>> <= Name, C =/= $\n, C =/= $\r >>) andalso
         refuse(amqp091, ?REFUSAL, [Name]).
 
 refuse(amqp10, Format, Args) -> rabbit_amqp_util:protocol_error({symbol, <<"amqp:unauthorized-access">>}, Format, Args);

@@ -18,8 +18,8 @@ new() -> #{until => 0}.
 %% Whether the calling worker may deliver a message that is nearly due.
 -spec covers(rabbit_amqqueue:name(), mc:state(), lease()) -> {boolean(), lease()}.
 covers(QName, Msg, #{until := Until} = Lease0) ->
-    Due = delayed_exchange_broker:due(Msg),
-    case Due =< Until orelse not delayed_exchange_time:was_ever_cancelable(delayed_exchange_broker:delay(Msg)) of
+    Due = delayed_exchange_message:due(Msg),
+    case Due =< Until orelse not delayed_exchange_time:was_ever_cancelable(delayed_exchange_message:delay(Msg)) of
         true ->
             {true, Lease0};
         false ->

@@ -49,7 +49,7 @@ handle_info(look, Workers0) ->
     %% A queue without a worker is now led by another node. A restarted worker inherits its predecessor's report.
     Told = [QName || {QName, _, _} <- ets:tab2list(?MODULE)],
     [ets:delete(?MODULE, QName) || QName <- Told, not is_map_key(QName, Workers)],
-    delayed_exchange_broker:show_late(lists:max([0 | [late(QName) || QName <- Told]])),
+    delayed_exchange_stats:show_late(lists:max([0 | [late(QName) || QName <- Told]])),
     {noreply, Workers};
 handle_info({'EXIT', Pid, Reason}, Workers) ->
     [QName] = [Name || Name := Worker <- Workers, Worker =:= Pid],
@@ -72,7 +72,7 @@ start_missing(Workers) ->
                         _ = ets:insert_new(?MODULE, entry(QName, 0)),
                         {ok, Pid} = delayed_exchange_worker:start_link(QName),
                         Found#{QName => Pid}
-                end, Workers, delayed_exchange_broker:led_queues()).
+                end, Workers, delayed_exchange_queue:led_queues()).
 
 terminate(_, Workers) ->
     Running = [Pid || _ := Pid <- Workers, is_pid(Pid)],

@@ -17,7 +17,7 @@
 
 -spec purge(fun(), amqqueue:amqqueue()) -> {ok, non_neg_integer()} | {error, term()}.
 purge(Purge, Q) ->
-    case delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q)) of
+    case delayed_exchange_queue:is_delay_queue(amqqueue:get_name(Q)) of
         true -> purge_all(Purge, Q);
         false -> Purge(Q)
     end.
@@ -54,7 +54,7 @@ rounds(_, _, _, Count, 0) ->
     {incomplete, Count};
 rounds(Purge, Q, Last, Count, Left) ->
     maybe
-        {ok, Consumers} ?= delayed_exchange_broker:evict(Q),
+        {ok, Consumers} ?= delayed_exchange_client:evict(Q),
         lists:foreach(fun kill/1, Consumers),
         {ok, More} ?= Purge(Q),
 

@@ -15,14 +15,14 @@ start_link(Worker, QName) -> gen_server:start_link(?MODULE, {Worker, QName}, [])
 %% then count as delivered.
 send(Sender, Target, Msg, Ref) -> gen_server:cast(Sender, {send, Target, Msg, Ref}).
 
-init({Worker, QName}) -> {ok, {Worker, QName, delayed_exchange_broker:client()}}.
+init({Worker, QName}) -> {ok, {Worker, QName, delayed_exchange_client:client()}}.
 
 handle_call(_, _, State) -> {reply, ok, State}.
 
 handle_cast({send, Target, Msg, Ref}, {Worker, QName, Client} = State) ->
-    case delayed_exchange_broker:is_delay_queue(QName) of
+    case delayed_exchange_queue:is_delay_queue(QName) of
         true -> tell({ok, Client, delayed_exchange_copies:replace(QName, Worker, with_waiting(#{Ref => Msg}))}, State);
-        false -> tell(delayed_exchange_broker:deliver(Target, Msg, Ref, Client), State)
+        false -> tell(delayed_exchange_client:deliver(Target, Msg, Ref, Client), State)
     end;
 handle_cast({queue_event, _, _} = Event, State) -> hear(Event, State).
 
@@ -36,7 +36,7 @@ with_waiting(Copies) ->
     after 0 -> Copies
     end.
 
-hear(Event, {_, _, Client} = State) -> tell(delayed_exchange_broker:hear(Event, Client), State).
+hear(Event, {_, _, Client} = State) -> tell(delayed_exchange_client:hear(Event, Client), State).
 
 tell({ok, Client, []}, {Worker, QName, _}) -> {noreply, {Worker, QName, Client}};
 tell({ok, Client, News}, {Worker, QName, _}) ->

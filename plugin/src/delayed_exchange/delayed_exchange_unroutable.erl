@@ -44,7 +44,7 @@ has_durable_route(#exchange{type = 'x-delayed-message'} = X, Msg) ->
     lists:any(fun is_durable/1, exact_topic_routes(X, Msg)) orelse lists:any(fun is_durable/1, routes_when_due(X, Msg));
 has_durable_route(X, Msg) ->
     AtOnce = rabbit_exchange:route(X, Msg),
-    not lists:any(fun delayed_exchange_broker:is_delay_queue/1, AtOnce) orelse
+    not lists:any(fun delayed_exchange_queue:is_delay_queue/1, AtOnce) orelse
         lists:any(fun is_durable/1, routes_when_due(X, Msg) -- AtOnce).
 
 %% A channel compares a topic with every binding, but RabbitMQ has an index of those that equal it.
@@ -56,7 +56,7 @@ exact_topic_routes(#exchange{arguments = Arguments} = X, Msg) ->
 
 %% Routing fails while the plugin of the exchange's inner type is missing, and the message waits for that.
 routes_when_due(X, Msg) ->
-    try rabbit_exchange:route(X, delayed_exchange_broker:released(Msg))
+    try rabbit_exchange:route(X, delayed_exchange_message:released(Msg))
     catch _:_ -> [unknown]
     end.
 
@@ -117,12 +117,12 @@ letter(#resource{name = DelayQueue}, Msg) -> mc:set_ttl(undefined, mc:record_dea
 %% ---- At a replay ----
 
 -spec is_origin({Queue :: binary(), Reason :: binary()}) -> boolean().
-is_origin({Queue, Reason}) -> Reason =:= atom_to_binary(?REASON) andalso delayed_exchange_broker:is_delay_queue(Queue).
+is_origin({Queue, Reason}) -> Reason =:= atom_to_binary(?REASON) andalso delayed_exchange_queue:is_delay_queue(Queue).
 
 %% The queues to which the delayed exchange would send a released message now.
 -spec routes(rabbit_amqqueue:name(), mc:state()) -> [binary()] | unknown.
 routes(DelayQueue, Msg) ->
-    case delayed_exchange_broker:targets(delayed_exchange_broker:exchange_of(DelayQueue), Msg) of
+    case delayed_exchange_message:targets(delayed_exchange_queue:exchange_of(DelayQueue), Msg) of
         unknown -> unknown;
         Targets -> lists:usort([Name || {#resource{name = Name}, _} <- Targets, Name =/= ?UNROUTABLE])
     end.

@@ -60,12 +60,12 @@ leave(Pid) -> try gen_server:call(Pid, leave, ?LEAVE) catch exit:_ -> ok end.
 init(QName) ->
     process_flag(trap_exit, true),
     delayed_exchange_topic:keep_index(),
-    {ok, #state{queue = QName, exchange = delayed_exchange_broker:exchange_of(QName)}, {continue, consume}}.
+    {ok, #state{queue = QName, exchange = delayed_exchange_queue:exchange_of(QName)}, {continue, consume}}.
 
 handle_continue(consume, #state{queue = QName} = S) ->
     erlang:send_after(1000, self(), look),
     {ok, Reader} = delayed_exchange_reader:start_link(self(), QName),
-    {noreply, S#state{reader = Reader, client = delayed_exchange_broker:consume(QName)}}.
+    {noreply, S#state{reader = Reader, client = delayed_exchange_client:consume(QName)}}.
 
 handle_call(leave, From, S) -> next(S#state{leaving = From}).
 
@@ -103,7 +103,7 @@ terminate(_, S) -> _ = settle(return(S)), ok.
 
 hear([], S) -> next(S);
 hear([Event | Events], #state{client = Client0} = S) ->
-    case delayed_exchange_broker:hear(Event, Client0) of
+    case delayed_exchange_client:hear(Event, Client0) of
         {ok, Client, News} -> hear(Events, news(News, S#state{client = Client}));
         {gone, _} -> {stop, normal, S#state{client = undefined}}
     end.
@@ -113,36 +113,37 @@ news(News, S) ->
 
 %% Routing a stray would duplicate it, or publish it to an exchange that its sender may not write to.
 arrived(Id, Msg, #state{settle = Settle, strays = Strays} = S) ->
-    case delayed_exchange_broker:is_stray(Msg) of
+    case delayed_exchange_message:is_stray(Msg) of
         true -> start(settle, ?SETTLE_AFTER, S#state{settle = [Id | Settle], strays = Strays + 1});
         false -> schedule(Id, Msg, S)
     end.
 
 schedule(Id, Msg, S) ->
-    Due = delayed_exchange_broker:due(Msg),
+    Due = delayed_exchange_message:due(Msg),
     case delayed_exchange_time:near(Due) of
         true ->
             hold(Due, Id, Msg, S);
         false ->
-            case delayed_exchange_broker:expires(Msg) of
+            case delayed_exchange_message:expires(Msg) of
                 true -> replace(Id, Msg, S);
-                false -> return(delayed_exchange_time:return(Due), delayed_exchange_broker:left(Msg), Id, S)
+                false -> return(delayed_exchange_time:return(Due), delayed_exchange_message:left(Msg), Id, S)
             end
     end.
 
 hold(Due, Id, Msg, #state{queue = QName, held = Held, bytes = Bytes} = S) ->
     case delayed_exchange_lease:covers(QName, Msg, S#state.lease) of
         {true, Lease} ->
-            S#state{lease = Lease, held = gb_trees:insert({Due, Id}, Msg, Held), bytes = Bytes + delayed_exchange_broker:size(Msg)};
+            S#state{lease = Lease, held = gb_trees:insert({Due, Id}, Msg, Held),
+                    bytes = Bytes + delayed_exchange_message:size(Msg)};
         {false, Lease} ->
-            return(delayed_exchange_time:return(Due), delayed_exchange_broker:left(Msg), Id, S#state{lease = Lease})
+            return(delayed_exchange_time:return(Due), delayed_exchange_message:left(Msg), Id, S#state{lease = Lease})
     end.
 
 %% A message that came through another exchange has a running TTL. It is replaced by a copy whose TTL is paused.
 replace(Id, Msg, #state{queue = QName, going = Going, bytes = Bytes} = S) ->
-    Size = delayed_exchange_broker:size(Msg),
+    Size = delayed_exchange_message:size(Msg),
     New = #going{due = delayed_exchange_time:now(), size = Size, open = [{QName, #{}}]},
-    Copy = delayed_exchange_broker:set_aside_ttl(Msg),
+    Copy = delayed_exchange_message:set_aside_ttl(Msg),
     send({QName, #{}}, Id, Copy, S#state{going = Going#{Id => New}, bytes = Bytes + Size}).
 
 %% ---- Delivering ----
@@ -150,7 +151,7 @@ replace(Id, Msg, #state{queue = QName, going = Going, bytes = Bytes} = S) ->
 %% Pending returns are sent before stopping, because they record which queues still need each message.
 next(#state{leaving = From, going = Going} = S0) when From =/= undefined, map_size(Going) =:= 0 ->
     S = settle(return(S0)),
-    _ = delayed_exchange_broker:stop_consuming(S#state.queue, S#state.client),
+    _ = delayed_exchange_client:stop_consuming(S#state.queue, S#state.client),
     gen_server:reply(From, ok),
     {stop, normal, S#state{client = undefined}};
 next(#state{leaving = From} = S) when From =/= undefined -> {noreply, S};
@@ -179,12 +180,12 @@ send_due(#state{held = Held, going = Going, stuck = Stuck} = S) ->
     end.
 
 go(Due, Id, Msg0, #state{queue = QName, exchange = XName} = S) ->
-    Msg = delayed_exchange_broker:released(Msg0),
-    Fate = case delayed_exchange_broker:left(Msg0) of
-               all -> delayed_exchange_unroutable:fate(QName, Msg0, delayed_exchange_broker:targets(XName, Msg));
+    Msg = delayed_exchange_message:released(Msg0),
+    Fate = case delayed_exchange_message:left(Msg0) of
+               all -> delayed_exchange_unroutable:fate(QName, Msg0, delayed_exchange_message:targets(XName, Msg));
                Left -> {deliver, Left}
            end,
-    New = #going{due = Due, size = delayed_exchange_broker:size(Msg0)},
+    New = #going{due = Due, size = delayed_exchange_message:size(Msg0)},
 
     case Fate of
         {deliver, Targets} ->
@@ -274,7 +275,7 @@ give_up(QName, Answer, #state{targets = Targets, going = Going} = S) ->
 
 settle(#state{settle = []} = S) -> S;
 settle(#state{queue = QName, client = Client0, settle = Ids} = S) ->
-    {ok, Client, News} = delayed_exchange_broker:settle(QName, complete, lists:reverse(Ids), Client0),
+    {ok, Client, News} = delayed_exchange_client:settle(QName, complete, lists:reverse(Ids), Client0),
     news(News, S#state{client = Client, settle = []}).
 
 return(Time, Left, Id, #state{return = Return} = S) ->
@@ -283,9 +284,9 @@ return(Time, Left, Id, #state{return = Return} = S) ->
 
 return(#state{queue = QName, return = Return} = S0) ->
     lists:foldl(fun({Outcome, Ids}, #state{client = Client0} = S) ->
-                        {ok, Client, News} = delayed_exchange_broker:settle(QName, Outcome, Ids, Client0),
+                        {ok, Client, News} = delayed_exchange_client:settle(QName, Outcome, Ids, Client0),
                         news(News, S#state{client = Client})
-                end, S0#state{return = #{}}, delayed_exchange_broker:batches(QName, Return)).
+                end, S0#state{return = #{}}, delayed_exchange_client:batches(QName, Return)).
 
 %% ---- Once a second ----
 
@@ -293,7 +294,7 @@ return(#state{queue = QName, return = Return} = S0) ->
 %% starts no other worker while this one lives. So an idle worker checks that it is still a consumer. A busy one need not:
 %% either it still receives messages, or it is soon idle.
 is_replaced(#state{queue = QName, held = Held, going = Going}) ->
-    gb_trees:is_empty(Held) andalso map_size(Going) =:= 0 andalso not delayed_exchange_broker:is_consumer(QName).
+    gb_trees:is_empty(Held) andalso map_size(Going) =:= 0 andalso not delayed_exchange_client:is_consumer(QName).
 
 %% A silent queue's messages are not kept until LOST if they leave no memory for those of other queues.
 look_at(QName, #target{out = Out, heard = Heard} = T, #state{targets = Targets, bytes = Bytes, most = Most} = S) ->
@@ -318,11 +319,11 @@ look(#state{queue = QName, exchange = XName, late = {Minute0, Most, Last}, going
     S = maps:fold(fun look_at/3, S1#state{stuck = 0, strays = 0, turns = Turns, most = Share}, S1#state.targets),
     %% RabbitMQ's health checks report a probe's queue while it exists, because it has one replica.
     Alone = case quorum_compat_queue:is_of_probe(QName) of true -> 0; false -> S#state.alone end,
-    case {delayed_exchange_broker:exists(XName), Alone} of
+    case {delayed_exchange_queue:exists(XName), Alone} of
         {true, _} -> next(S#state{alone = undefined});
         {false, undefined} -> next(S#state{alone = Now});
         {false, Since} when Now - Since > ?ABANDONED, map_size(Going) =:= 0 ->
-            _ = delayed_exchange_broker:remove_if_unused(QName),
+            _ = delayed_exchange_queue:remove_if_unused(QName),
             next(S#state{alone = Now});
         _ -> next(S)
     end.

@@ -122,8 +122,8 @@ queue(Q, Statistics, Counts) ->
     QName = amqqueue:get_name(Q),
     Numbers = maps:merge(maps:get(QName, Statistics, ?UNSEEN), counted(QName, [publish_rate, deliver_rate], Counts)),
 
-    case delayed_exchange_broker:is_delay_queue(QName) of
-        true -> Numbers#{name => (delayed_exchange_broker:exchange_of(QName))#resource.name, type => delayed, consumers := null};
+    case delayed_exchange_queue:is_delay_queue(QName) of
+        true -> Numbers#{name => (delayed_exchange_queue:exchange_of(QName))#resource.name, type => delayed, consumers := null};
         false -> Numbers#{name => QName#resource.name, type => type(amqqueue:get_type(Q))}
     end.
 

@@ -199,7 +199,7 @@ read(#index{queue = Q, rows = Rows, unread = Unread, batch = Size, fetcher = Fet
     case message_backup_reader:fetch(inspect_replica:replica(Q), Indexes, Fetcher0) of
         {ok, Messages, Fetcher} when length(Messages) =:= length(Indexes) ->
             New = iolist_to_binary(lists:zipwith(fun row/2, Indexes, Messages)),
-            Bytes = lists:sum(lists:map(fun delayed_exchange_broker:size/1, Messages)),
+            Bytes = lists:sum(lists:map(fun delayed_exchange_message:size/1, Messages)),
             {Bytes, Index#index{rows = <<Rows/binary, New/binary>>, unread = Later, fetcher = Fetcher,
                                 batch = message_backup_reader:next_size(Size, Bytes)}};
         _ when length(Indexes) > 1 ->

@@ -58,8 +58,8 @@ describe(Q, State, Until, Msg, #{bodies := WithBody}) ->
     [MessageId, CorrelationId] = identifiers(Msg),
     {From, Reason} = dead_letters_message:origin(Msg),
 
-    Timing = case delayed_exchange_broker:is_delay_queue(QName) of
-                 true -> #{state => delayed, due => delayed_exchange_broker:due(Msg)};
+    Timing = case delayed_exchange_queue:is_delay_queue(QName) of
+                 true -> #{state => delayed, due => delayed_exchange_message:due(Msg)};
                  false when State =:= delayed -> #{state => delayed, due => Until};
                  false when State =:= ready, Until > 0 -> #{state => ready, due => null, expiry => expiry(Q, Until)};
                  false -> #{state => State, due => null}

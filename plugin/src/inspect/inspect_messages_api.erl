@@ -83,8 +83,8 @@ readable(All, Check) ->
     {ok, Queues, length(All) - length(Queues)}.
 
 guarded_by(QName) ->
-    case delayed_exchange_broker:is_delay_queue(QName) of
-        true -> delayed_exchange_broker:exchange_of(QName);
+    case delayed_exchange_queue:is_delay_queue(QName) of
+        true -> delayed_exchange_queue:exchange_of(QName);
         false -> QName
     end.
 

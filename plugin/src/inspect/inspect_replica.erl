@@ -73,14 +73,14 @@ read(Q, Request, Caller) ->
          end).
 
 entries(Q, #{id := null, limit := Limit}, _) ->
-    IsDelayQueue = delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q)),
+    IsDelayQueue = delayed_exchange_queue:is_delay_queue(amqqueue:get_name(Q)),
     Most = case IsDelayQueue of true -> ?CANDIDATES; false -> Limit end,
     maybe
         {ok, _, Entries} ?= ask(Q, {first, #{ready => Most, delayed => Most, held => ?UNORDERED, unacknowledged => ?UNORDERED}}),
         {ok, [{State, first(State, Some, Limit, Most)} || {State, Some} <- Entries]}
     end;
 entries(Q, #{id := Id, skip := Skip}, Caller) ->
-    HasIndex = Skip =:= 0 andalso delayed_exchange_broker:is_delay_queue(amqqueue:get_name(Q)),
+    HasIndex = Skip =:= 0 andalso delayed_exchange_queue:is_delay_queue(amqqueue:get_name(Q)),
     case HasIndex andalso indexed(Q, Id, Caller) of
         false -> window(Q, Skip);
         {error, too_many} -> window(Q, Skip);
@@ -134,7 +134,7 @@ examine(Q, State, Batch, Messages, Request) ->
     try
         ByIndex = maps:from_list(Messages),
         true = map_size(ByIndex) =:= length(Batch),
-        {lists:sum([delayed_exchange_broker:size(Msg) || {_, Msg} <- Messages]),
+        {lists:sum([delayed_exchange_message:size(Msg) || {_, Msg} <- Messages]),
          [inspect_message:describe(Q, State, Time, Msg, Request)
           || {Index, Time} <- Batch, Msg <- [map_get(Index, ByIndex)], inspect_message:is_wanted(Msg, Request)]}
     catch _:_ -> exit(unreadable)

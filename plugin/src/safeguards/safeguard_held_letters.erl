@@ -65,7 +65,7 @@ look(Before) ->
     Fates = [{fate(Letter, Retried), Number} || Number := Letter <- read(pendings, Retried), is_overdue(Letter)],
 
     IsIdle = lists:all(fun({Fate, _}) -> Fate =:= waits end, Fates),
-    Worker = case IsIdle orelse delayed_exchange_broker:knows_what_exists() of
+    Worker = case IsIdle orelse plugin_lookups:knows_what_exists() of
                  true -> (internal({ack, 1}))(resolve(Fates, Retried));
                  _ -> Retried
              end,

@@ -43,7 +43,7 @@ waits(QName, Time, Msg) ->
 %% The time was meant for another queue. Operators and the delayed exchange's worker can act only on a ready message.
 is_passing_through(#resource{name = Name} = QName, Msg) ->
     IsDeadLetter = mc:get_annotation(deaths, Msg) =/= undefined,
-    IsDeadLetter orelse lists:member(Name, ?OF_CLUSTER) orelse delayed_exchange_broker:is_delay_queue(QName).
+    IsDeadLetter orelse lists:member(Name, ?OF_CLUSTER) orelse delayed_exchange_queue:is_delay_queue(QName).
 
 obstacle(QName, Wait, Msg) ->
     Ttls = [Ttl || Ttl <- [mc:ttl(Msg), queue_ttl(QName)], is_integer(Ttl)],

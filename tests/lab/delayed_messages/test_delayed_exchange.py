@@ -2,7 +2,7 @@
 
 docs/delayed-messages.md has the same as a table.
 Each test here also tries what the plugin uses of RabbitMQ without a
-promise that it stays (delayed_exchange_broker.erl): after a new release they must pass again.
+promise that it stays (plugin/src/delayed_exchange): after a new release they must pass again.
 """
 
 import time
@@ -478,7 +478,7 @@ def test_nothing_is_dropped_while_the_node_does_not_know_its_exchanges(broker: B
 )
 def test_a_worker_does_not_crash_if_its_queue_is_gone_when_it_starts_or_leaves(broker, call, result):
     gone = 'rabbit_misc:r(<<"/">>, queue, <<"amq.delayed.gone">>)'
-    assert broker.evaluate(f"catch delayed_exchange_broker:{call % gone}.") == result
+    assert broker.evaluate(f"catch delayed_exchange_client:{call % gone}.") == result
 
 
 STALLS_IN_A_TAKEOVER = """
@@ -486,7 +486,7 @@ Name = rabbit_misc:r(<<"/">>, queue, <<"amq.delayed.%s">>),
 {ok, Q} = rabbit_amqqueue:lookup(Name),
 {Ra, _} = amqqueue:get_pid(Q),
 sys:suspend(delayed_exchange_manager),
-delayed_exchange_broker:consume(Name),
+delayed_exchange_client:consume(Name),
 sys:resume(delayed_exchange_manager),
 receive {'$gen_call', {Worker, _}, leave} -> ok end,
 sys:suspend(Ra),

@@ -138,7 +138,7 @@ def test_a_node_that_was_cut_off_delivers_again_when_it_leads_again(brokers: Bro
 
 def test_a_node_that_knows_no_leader_says_so_in_time(brokers: Brokers) -> None:
     """It cannot tell whether an exchange exists, and must not wait until it can."""
-    found = 'delayed_exchange_broker:targets(rabbit_misc:r(<<"/">>, exchange, <<"none">>), none)'
+    found = 'delayed_exchange_message:targets(rabbit_misc:r(<<"/">>, exchange, <<"none">>), none)'
     # A leader of the metadata store that loses its majority still knows one: itself.
     move = "ra:transfer_leadership({rabbitmq_metadata, node()}, {rabbitmq_metadata, b2@localhost})"
     until(brokers, 1, f"{move} =:= already_leader")

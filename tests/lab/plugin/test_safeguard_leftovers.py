@@ -549,7 +549,7 @@ def test_the_metadata_stores_former_leader_neither_deletes_nor_answers_by_what_i
             brokers.api("POST", "delayed-messages/cancel", {"vhost": "/", "exchange": "unseen", "id": "1"}, number=3)
 
     def remove():
-        assert brokers.evaluate(f"delayed_exchange_broker:remove_if_unused({DELAY_QUEUE}).", 3) == "kept"
+        assert brokers.evaluate(f"delayed_exchange_queue:remove_if_unused({DELAY_QUEUE}).", 3) == "kept"
         assert brokers.evaluate("is_pid(whereis('%2F_amq.delayed.revived')).", 3) == "true"
 
     brokers.evaluate(DECLARE_DELAY_QUEUE, 3)

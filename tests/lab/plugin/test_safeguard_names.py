@@ -32,7 +32,7 @@ SHARE_WITH_A_DELAY_QUEUE = """
 Name = rabbit_misc:r(<<"SHOP_eu">>, queue, <<"amq.delayed.gone">>),
 Q = amqqueue:new(Name, amqqueue:get_pid(Team), true, false, none, [], <<"SHOP_eu">>, #{}, rabbit_quorum_queue),
 ok = rabbit_db_queue:set(amqqueue:set_type_state(Q, amqqueue:get_type_state(Team))),
-delayed_exchange_broker:remove_if_unused(Name).
+delayed_exchange_queue:remove_if_unused(Name).
 """
 """As release 0.5 could leave it, for an exchange that has been deleted since."""
 CHANGE_RECORDED_ID = """
