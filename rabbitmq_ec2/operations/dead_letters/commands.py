@@ -1,9 +1,10 @@
 """`rabbitmq-ec2 dead-letters ...`"""
 
 import logging
+from collections.abc import Callable
 from dataclasses import replace
 from enum import StrEnum
-from functools import partial
+from functools import cache, partial
 from typing import Annotated, Any
 
 import typer
@@ -22,6 +23,11 @@ from rabbitmq_ec2.operations.errors import ExitCode, OperationError
 from rabbitmq_ec2.operations.message_ids import meanings, require_usable
 
 logging.getLogger("pika").setLevel(logging.CRITICAL)  # every error is reported once, in words
+
+OVER_AMQP = (
+    "note: the plugin cannot read the dead letters, so this command uses AMQP, which consumes and requeues them and "
+    "has weaker guarantees (docs/dead-letters.md#the-librarys-command)"
+)
 
 
 class Reason(StrEnum):
@@ -74,8 +80,9 @@ def list_(env: Env = "local", user: User = None, as_json: Json = False) -> None:
     except Unreachable as error:
         raise OperationError(str(error), "See `status`.", ExitCode.NOT_DEPLOYED) from error
     existing = {(item["vhost"], item["name"]) for item in queues}
+    warn_once = cache(_warn)
     rows = [
-        _waiting_or_trouble(login, vhost, queue)
+        _waiting_or_trouble(login, vhost, queue, warn_once)
         for vhost in vhosts
         for queue in (DEAD_LETTER, UNROUTABLE)
         if (vhost, queue) in existing
@@ -209,11 +216,16 @@ def _summary(outcome: Outcome, done: str) -> dict[str, Any]:
     return {"waiting": outcome.waiting, done.replace(" ", "_"): counts, "left": dict(outcome.left)}
 
 
-def _swept(login: Login, request: Request) -> Outcome:
-    return sweep(login.broker, partial(_fallback_parameters, login, request), request)
+def _warn(text: str) -> None:
+    """On standard error, so that a script reads the same output from either method."""
+    progress_to(as_json=True)(text)
 
 
-def _fallback_parameters(login: Login, request: Request) -> Any:
+def _swept(login: Login, request: Request, warn: Callable[[str], None] = _warn) -> Outcome:
+    return sweep(login.broker, partial(_fallback_parameters, login, request, warn), request)
+
+
+def _fallback_parameters(login: Login, request: Request, warn: Callable[[str], None]) -> Any:
     """Over AMQP, a replay must look up policies, which a team's user cannot."""
     if login.user != ADMINISTRATOR:
         raise OperationError(
@@ -221,18 +233,20 @@ def _fallback_parameters(login: Login, request: Request) -> Any:
             "That takes a quorum queue of this name, RabbitMQ 4.3 and the plugin's backup part. Ask an operator, or "
             "use the library's command (docs/dead-letters.md#the-librarys-command).",
         )
+
+    warn(OVER_AMQP)
     return amqp_parameters(login.deployment, request.vhost, "operations dead-letters")
 
 
-def _waiting(login: Login, vhost: str, queue: str) -> dict[str, Any]:
-    outcome = _swept(login, Request(vhost, queue, limit=1))
+def _waiting(login: Login, vhost: str, queue: str, warn: Callable[[str], None] = _warn) -> dict[str, Any]:
+    outcome = _swept(login, Request(vhost, queue, limit=1), warn)
     oldest = outcome.done[0].since if outcome.done else None
     return {"vhost": vhost, "queue": queue, "waiting": outcome.waiting, "since": oldest and oldest.isoformat()}
 
 
-def _waiting_or_trouble(login: Login, vhost: str, queue: str) -> dict[str, Any]:
+def _waiting_or_trouble(login: Login, vhost: str, queue: str, warn: Callable[[str], None] = _warn) -> dict[str, Any]:
     try:
-        return _waiting(login, vhost, queue)
+        return _waiting(login, vhost, queue, warn)
     except OperationError as error:  # deleted meanwhile, or without a majority: the others are still worth a look
         return {"vhost": vhost, "queue": queue, "waiting": None, "since": None, "trouble": error.message}
 

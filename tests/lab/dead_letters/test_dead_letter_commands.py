@@ -13,12 +13,14 @@ from itertools import product
 
 import pika
 import pytest
+from typer.testing import CliRunner
 
 from messaging.own_retries import ENVELOPE
 from messaging.queue_pages import WINDOW
 from messaging.queue_probe import QueueProbe
 from messaging.sweep import Act, SelectionError, Sweep
-from rabbitmq_ec2.cluster.limits import DEAD_LETTER
+from rabbitmq_ec2.cluster.limits import DEAD_LETTER, UNROUTABLE
+from rabbitmq_ec2.operations.dead_letters.commands import OVER_AMQP, dead_letter_commands
 from tests.lab.dead_letters.letter_fixtures import (  # noqa: F401 - fixtures
     NUMBERS,
     channel,
@@ -86,11 +88,23 @@ def test_the_printed_purge_deletes_nothing_when_it_is_repeated(tool, channel, ru
 
     for unseen in (run("purge", "--yes"), run("purge", "--yes", "--limit=2")):
         assert (unseen.exit_code, "--yes needs --expect" in unseen.output) == (2, True)
-    assert run("purge", *options).output == "2 deleted: from orders, rejected\n"
+    assert run("purge", *options).stdout == "2 deleted: from orders, rejected\n"
     repeated = run("purge", *options)
     assert (repeated.exit_code, "Nothing was deleted" in repeated.output) == (1, True)
-    shown = json.loads(run("show", "--json", "--reason", "rejected").output)["messages"]
+    shown = json.loads(run("show", "--json", "--reason", "rejected").stdout)["messages"]
     assert [(one["exchange"], *one["routing_keys"]) for one in shown] == [("orders", name) for name in names[2:]]
+
+
+@only("operator ours", "operator stock")
+def test_each_command_says_once_on_standard_error_that_it_falls_back(tool, channel, run, stock):
+    letters(channel, 1)
+    channel.queue_declare(UNROUTABLE, durable=True)
+
+    results = [run(command) for command in ("show", "replay", "purge")]
+    results.append(CliRunner().invoke(dead_letter_commands, ["list"]))
+
+    warning = OVER_AMQP + "\n" if tool.brokers is stock else ""
+    assert [(result.exit_code, result.stderr) for result in results] == [(0, warning)] * 4
 
 
 @pytest.mark.parametrize("kind", ["quorum", "classic"])
