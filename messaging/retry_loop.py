@@ -1,6 +1,7 @@
 """Finds the queue whose consumer parked a letter from a retry loop. Compare plugin/src/dead_letters.
 
 Such a letter last died in the loop's wait queue, which nobody may consume. It goes where that queue would send it.
+If that is not known, it stays. With its TTL restored, it would expire in an ordinary queue that looks the same.
 """
 
 import math
@@ -12,13 +13,18 @@ from messaging.properties import text
 from messaging.queue_pages import Delivered
 from messaging.replay_target import Limits
 
+CLUSTERS_QUEUES = ("dead-letter", "unroutable", "dead-letter.discard")
+CLUSTERS_EXCHANGES = (*CLUSTERS_QUEUES, "dead-letter.filter")
+"""As in rabbitmq_ec2/cluster/limits.py. A queue that dead-letters to one has nothing to pass on to an application."""
+
 BYPASSED = (
     "queue {} has no consumer and passes expired messages on to {}, so its letters go there directly. If it is not a "
     "retry loop's wait queue, start its consumer before you replay"
 )
 WOULD_BLOCK = (
-    "it would never expire in queue {}, and so block it if that is a wait queue: have the application publish it "
-    "again. If it is an ordinary queue, start its consumer, or force only its messages if it is polled"
+    "it would never expire in queue {}, and so block it if that is a wait queue: give it a message TTL before you "
+    "force it (docs/dead-letters.md#retry-loops). If it is an ordinary queue, start its consumer, or force only its "
+    "messages if it is polled"
 )
 NEEDS_CONSUMER = (
     "queue {1} has no consumer, and a policy that this command cannot see may drop messages there: start its consumer. "
@@ -29,7 +35,7 @@ NEEDS_CONSUMER = (
 def past_wait_queue(letter: DeadLetter, message: Delivered, wait: Limits, *, force: bool) -> DeadLetter:
     """An expired letter with the queue and route on which its consumer got it. Unchanged if that is not known.
 
-    It then has no queue if it would block the wait queue by never expiring. With `force`, only its history counts.
+    With `force`, only its history counts.
     """
     exchange = wait.dead_letter_exchange
     keys = letter.routing_keys if wait.dead_letter_key is None else (wait.dead_letter_key,)
@@ -46,10 +52,25 @@ def past_wait_queue(letter: DeadLetter, message: Delivered, wait: Limits, *, for
         queues = queues.intersection(keys) if force else set(keys)
     if len(queues) == 1:
         return replace(letter, queue=queues.pop(), exchange=exchange, routing_keys=keys)
+    return letter
 
+
+def would_block(letter: DeadLetter, message: Delivered, wait: Limits) -> bool:
+    """Whether a queue without consumers may be a wait queue in which the letter would never expire."""
     had_own_ttl = any("original-expiration" in death for death in _deaths(message)[:1])
-    would_block = had_own_ttl and wait.ttl_seconds == math.inf
-    return replace(letter, queue="") if would_block and not force else letter
+    # Unless policies are known, one of them may hold the TTL that ended.
+    was_waiting = had_own_ttl or (letter.reason == "expired" and wait.is_complete)
+    return was_waiting and wait.ttl_seconds == math.inf and _may_forward(wait)
+
+
+def _may_forward(wait: Limits) -> bool:
+    match wait.dead_letter_exchange:
+        case None:
+            return not wait.is_complete
+        case "":
+            return wait.dead_letter_key not in CLUSTERS_QUEUES
+        case exchange:
+            return exchange not in CLUSTERS_EXCHANGES
 
 
 def _failed_in(message: Delivered) -> set[str]:

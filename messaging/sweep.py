@@ -9,7 +9,7 @@ import hashlib
 import logging
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Any
 
@@ -24,7 +24,7 @@ from messaging.properties import encoding_problem
 from messaging.queue_pages import WINDOW, Delivered, QueuePages
 from messaging.queue_probe import QueueProbe, answered, count_delayed, disconnect
 from messaging.replay_target import PACED, Limits, Obstacle, Target
-from messaging.retry_loop import BYPASSED, NEEDS_CONSUMER, WOULD_BLOCK, past_wait_queue
+from messaging.retry_loop import BYPASSED, NEEDS_CONSUMER, WOULD_BLOCK, past_wait_queue, would_block
 from messaging.terminal import printable
 
 log = logging.getLogger("messaging.sweep")
@@ -236,11 +236,17 @@ class Sweep:
         return ""
 
     def _addressed(self, message: Delivered, letter: DeadLetter, *, force: bool) -> DeadLetter:
-        """The letter with the queue and the route that it is replayed to."""
-        has_expired = letter.reason == "expired" and _is_name(letter.queue)
-        wait = self._target(letter.queue).unconsumed if has_expired else None
-        addressed = past_wait_queue(letter, message, wait, force=force) if wait else letter
-        return letter if addressed.queue in (letter.queue, self._queue) else addressed
+        """The letter with the queue and the route that it is replayed to. It has no queue if it `would_block`."""
+        was_undelivered = letter.reason in ("expired", "maxlen") and _is_name(letter.queue)
+        wait = self._target(letter.queue).unconsumed if was_undelivered else None
+        if not wait:
+            return letter
+
+        if letter.reason == "expired":
+            addressed = past_wait_queue(letter, message, wait, force=force)
+            if addressed.queue not in (letter.queue, self._queue):
+                return addressed
+        return replace(letter, queue="") if not force and would_block(letter, message, wait) else letter
 
     def _target(self, queue: str) -> Target:
         if queue not in self._targets:

@@ -3,7 +3,7 @@
 -include_lib("rabbit/include/mc.hrl").
 -include_lib("rabbit_common/include/rabbit.hrl").
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
--export([origin/1, was_published/1, failed_in/1, fingerprint/1, revived/1, preview/1, preview/2]).
+-export([origin/1, was_published/1, failed_in/1, had_own_ttl/1, fingerprint/1, revived/1, preview/1, preview/2]).
 -export_type([fingerprint/0]).
 
 -type fingerprint() :: <<_:128>>.
@@ -30,6 +30,15 @@ was_published(Msg) -> deaths(Msg) =:= [].
 failed_in(Msg) ->
     [text(<<"queue">>, Death) || {<<"x-death">>, array, Deaths} <- headers(Msg), {table, Death} <- Deaths,
                                  lists:member(text(<<"reason">>, Death), [<<"rejected">>, <<"delivery_limit">>])].
+
+%% Whether the message had a TTL of its own when it last died.
+-spec had_own_ttl(mc:state()) -> boolean().
+had_own_ttl(Msg) ->
+    case {deaths(Msg), lists:keyfind(<<"x-death">>, 1, headers(Msg))} of
+        {[{_, #death{anns = Annotations}} | _], _} -> is_map_key(ttl, Annotations);
+        {[], {_, array, [{table, Death} | _]}} -> lists:keymember(<<"original-expiration">>, 1, Death);
+        _ -> false
+    end.
 
 %% The same in the log and in a delivery. Letters share one only if they are equal, down to the millisecond of their death.
 -spec fingerprint(mc:state()) -> fingerprint().

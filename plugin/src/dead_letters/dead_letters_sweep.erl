@@ -210,14 +210,20 @@ destinations({Queue, _} = Origin, Letter, #sweep{request = #{queue := QName}} = 
             {[To], Msg, Sweep}
     end.
 
-destination({Queue, <<"expired">>}, Letter, #sweep{request = #{queue := QName, force := Force}, forwardings = Known} = Sweep) ->
+%% The queue's name is empty for a letter that would block a wait queue.
+destination({Queue, Reason}, Letter, #sweep{request = #{queue := QName, force := Force}, forwardings = Known} = Sweep)
+  when Reason =:= <<"expired">>; Reason =:= <<"maxlen">> ->
     Forwarding = case Known of
                      #{Queue := Found} -> Found;
                      _ -> dead_letters_retry:forwarding(rabbit_misc:r(QName, queue, Queue), Force)
                  end,
-    Destination = case dead_letters_message:was_published(Letter) andalso dead_letters_retry:next(Letter, Forwarding) of
-                      {To, _} = Next when To =/= Queue, To =/= QName#resource.name -> Next;
-                      _ -> {Queue, dead_letters_message:revived(Letter)}
+
+    MayBeParked = Reason =:= <<"expired">> andalso dead_letters_message:was_published(Letter),
+    Destination = case {MayBeParked andalso dead_letters_retry:next(Letter, Forwarding),
+                        dead_letters_retry:would_block(Letter, Forwarding)} of
+                      {{To, _} = Next, _} when To =/= Queue, To =/= QName#resource.name -> Next;
+                      {_, true} -> {<<>>, dead_letters_message:revived(Letter)};
+                      {_, false} -> {Queue, dead_letters_message:revived(Letter)}
                   end,
     {Destination, Sweep#sweep{forwardings = Known#{Queue => Forwarding}}};
 destination({Queue, _}, Letter, Sweep) -> {{Queue, dead_letters_message:revived(Letter)}, Sweep}.

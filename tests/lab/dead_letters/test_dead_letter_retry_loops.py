@@ -2,13 +2,24 @@
 
 # ruff: noqa: F811 - tests take the imported fixtures
 
+from contextlib import nullcontext
+from itertools import product
+
 import pika
 import pytest
 
 from messaging.retry_loop import NEEDS_CONSUMER, WOULD_BLOCK
 from messaging.sweep import Act
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER
-from tests.lab.dead_letters.letter_fixtures import channel, needed_consumer, only, ours, polled, stock, tool  # noqa: F401
+from tests.lab.dead_letters.letter_fixtures import (  # noqa: F401
+    channel,
+    needed_consumer,
+    only,
+    ours,
+    polled,
+    stock,
+    tool,
+)
 from tests.lab.queues.combinations.letter_tools import (
     await_ready,
     consuming,
@@ -20,6 +31,7 @@ from tests.lab.queues.combinations.letter_tools import (
 pytestmark = pytest.mark.lab
 
 CLUSTERS = (92, 93)
+EVERY_TOOL = ("operator ours", "operator stock", "library stock")
 
 
 def forwarding(exchange, key):
@@ -200,6 +212,94 @@ def test_a_letter_with_its_own_ttl_stays_if_several_consumers_could_have_parked_
     assert (ids(drained(channel, "work")), ids(drained(channel, DEAD_LETTER))) == (["later"], ["a"])
 
 
+def leave_wait_queue(channel, how):
+    """Makes the letter `a` of a wait queue without a message TTL, and leaves the retry loop empty and intact."""
+    kind = "x-modulus-hash" if how == "parked behind a hash" else "direct"
+    alternate = {"alternate-exchange": DEAD_LETTER} if how in ("alternate exchange", "overflow") else {}
+    limit = {"x-max-length": 2, "x-overflow": "drop-head"} if how == "overflow" else {}
+    if how != "no exchange":
+        channel.exchange_declare("retry", kind, arguments=alternate)
+    channel.queue_declare("work", durable=True)
+    channel.queue_declare("wait", durable=True, arguments=forwarding("retry", "work") | limit)
+
+    if how == "parked behind a hash":
+        channel.queue_bind("work", "retry", "work")
+        park(channel, "a", rejects=False, expiration="10")
+        return
+
+    for name in "abc" if limit else "a":
+        properties = pika.BasicProperties(message_id=name, expiration="600000" if limit else "10")
+        channel.basic_publish("", "wait", b"", properties)
+    await_ready(channel, DEAD_LETTER, 1)
+
+    channel.queue_purge("wait")
+    channel.exchange_declare("retry", kind, arguments=alternate)
+    channel.queue_bind("work", "retry", "work")
+
+
+@pytest.mark.parametrize(
+    ("tool", "how"),
+    [
+        *product(EVERY_TOOL, ["parked behind a hash", "alternate exchange", "overflow"]),
+        *product(["operator ours", "library ours"], ["no binding", "no exchange"]),
+    ],
+    indirect=["tool"],
+)
+def test_a_letter_that_would_block_its_wait_queue_stays_until_that_has_a_ttl(tool, channel, how):
+    leave_wait_queue(channel, how)
+
+    for apply in (False, True):
+        assert tool(Act.REPLAY, apply=apply).left == {WOULD_BLOCK.format("wait"): 1}
+    retry_once_more(channel)
+    await_ready(channel, "work", 1)
+
+    policy = {"pattern": "^wait$", "definition": {"message-ttl": 50}}
+    tool.brokers.api("PUT", f"policies/{tool.vhost}/longest-delay", policy)
+    assert not tool(Act.REPLAY, "wait", apply=True, force=True).left
+    await_ready(channel, "work", 2)
+    assert (ids(drained(channel, "work")), ready(channel, DEAD_LETTER)) == (["later", "a"], 0)
+
+
+def test_a_wait_queue_that_forwards_by_a_policy_is_not_blocked(tool, channel):
+    policy = {"pattern": "^wait$", "definition": {"dead-letter-exchange": "retry"}}
+    tool.brokers.api("PUT", f"policies/{tool.vhost}/retry", policy)
+    channel.exchange_declare("retry", "direct", arguments={"alternate-exchange": DEAD_LETTER})
+    channel.queue_declare("wait", durable=True)
+    retry_once_more(channel)
+    await_ready(channel, DEAD_LETTER, 1)
+
+    assert tool(Act.REPLAY, apply=True).left == {WOULD_BLOCK.format("wait"): 1}
+
+
+@pytest.mark.parametrize("is_polled", [False, True])
+def test_an_ordinary_queue_with_its_own_exchange_gets_its_letter_without_the_ttl(tool, channel, is_polled):
+    channel.exchange_declare("failed", "fanout")
+    channel.queue_bind(DEAD_LETTER, "failed")
+    channel.queue_declare("orders", durable=True, arguments={"x-dead-letter-exchange": "failed"})
+    channel.basic_publish("", "orders", b"", pika.BasicProperties(message_id="late", expiration="0"))
+    await_ready(channel, DEAD_LETTER, 1)
+    assert tool(Act.REPLAY, apply=True).left == {WOULD_BLOCK.format("orders"): 1}
+
+    with nullcontext([]) if is_polled else consuming(tool, "orders") as received:
+        assert not tool(Act.REPLAY, "orders", apply=True, force=is_polled).left
+    assert (ids(received + drained(channel, "orders")), ready(channel, DEAD_LETTER)) == (["late"], 0)
+
+
+@only("operator ours", "operator stock")
+def test_a_letter_without_a_ttl_returns_to_the_idle_queue_that_it_overflowed(tool, channel):
+    channel.exchange_declare("failed", "fanout")
+    channel.queue_bind(DEAD_LETTER, "failed")
+    arguments = {"x-dead-letter-exchange": "failed", "x-max-length": 1, "x-overflow": "drop-head"}
+    channel.queue_declare("orders", durable=True, arguments=arguments)
+    for name in "ab":
+        channel.basic_publish("", "orders", b"", pika.BasicProperties(message_id=name))
+    await_ready(channel, DEAD_LETTER, 1)
+    channel.queue_purge("orders")
+
+    assert not tool(Act.REPLAY, apply=True).left
+    assert ids(drained(channel, "orders")) == ["a"]
+
+
 def test_a_letter_that_expired_while_its_consumer_was_down_returns_to_its_queue(tool, channel):
     channel.queue_declare("orders", durable=True, arguments={"x-dead-letter-exchange": DEAD_LETTER})
     channel.basic_publish("", "orders", b"", pika.BasicProperties(message_id="late", expiration="10"))
@@ -210,7 +310,7 @@ def test_a_letter_that_expired_while_its_consumer_was_down_returns_to_its_queue(
 
 
 @only("operator ours")
-def test_a_dead_letter_exchange_that_was_changed_later_makes_no_wait_queue(tool, channel):
+def test_a_dead_letter_exchange_that_was_changed_later_does_not_get_the_letter(tool, channel):
     channel.queue_declare("orders", durable=True, arguments={"x-dead-letter-exchange": DEAD_LETTER})
     channel.basic_publish("", "orders", b"", pika.BasicProperties(message_id="late", expiration="10"))
     await_ready(channel, DEAD_LETTER, 1)
@@ -219,5 +319,7 @@ def test_a_dead_letter_exchange_that_was_changed_later_makes_no_wait_queue(tool,
     channel.queue_declare("failed", durable=True)
     channel.queue_declare("orders", durable=True, arguments=forwarding("", "failed"))
 
-    tool(Act.REPLAY, apply=True)
-    assert (ids(drained(channel, "orders")), ready(channel, "failed")) == (["late"], 0)
+    assert tool(Act.REPLAY, apply=True).left == {WOULD_BLOCK.format("orders"): 1}
+    with consuming(tool, "orders") as received:
+        tool(Act.REPLAY, apply=True)
+    assert (ids(received), ready(channel, "failed")) == (["late"], 0)
