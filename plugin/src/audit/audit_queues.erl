@@ -2,7 +2,7 @@
 -module(audit_queues).
 -export([purge/2, delete/5, is_temporary/1]).
 
-%% Milliseconds for a quorum queue's replica to count its messages, which takes microseconds unless it is busy or hangs.
+%% Milliseconds for a queue to answer, which takes microseconds unless it is busy or hangs.
 -define(COUNTING, 2000).
 
 -type count() :: non_neg_integer() | unknown.
@@ -56,10 +56,9 @@ total_for(Actor, Q) ->
             Total
     end.
 
-%% A command that changes nothing is applied after this process's earlier ones. A classic queue has turned to those
-%% as soon as it has answered the first count.
+%% Each request changes nothing, because the queue knows no such consumer, and is handled after this process's earlier ones.
 await_acknowledgments(rabbit_quorum_queue, Q) -> quorum_compat_queue:command(Q, {settle, {~"audit", self()}, []});
-await_acknowledgments(_, _) -> ok.
+await_acknowledgments(rabbit_classic_queue, Q) -> rabbit_amqqueue:notify_down_all([amqqueue:get_pid(Q)], whereis(init), ?COUNTING).
 
 %% Ready, unacknowledged and delayed messages, and dead letters that the queue has not passed on.
 -spec total(module(), amqqueue:amqqueue()) -> count().
