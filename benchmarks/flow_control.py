@@ -121,7 +121,7 @@ def main() -> None:
     parser.add_argument("--env", default="local")
     parser.add_argument("--rounds", type=int, default=6)
     parser.add_argument("--only", default="", metavar="TEXT", help="the loads and floods that have it in their name")
-    parser.add_argument("--variant", choices=list(VARIANTS)[1:], help="compare only this one with the defaults")
+    parser.add_argument("--variant", choices=list(VARIANTS), help="compare only this one with the defaults")
     arguments = parser.parse_args()
 
     loads, flooded = ([name for name in names if arguments.only in name] for names in (LOADS, FLOODS))
@@ -131,7 +131,7 @@ def main() -> None:
     deployment = Deployment(load_environment(arguments.env))
     use_nfs_model(deployment)
 
-    variants = [DEFAULTS, arguments.variant] if arguments.variant else list(VARIANTS)
+    variants = list(dict.fromkeys([DEFAULTS, arguments.variant] if arguments.variant else VARIANTS))
     try:
         compare_loads(deployment, loads, variants, arguments.rounds)
         compare_floods(deployment, flooded, variants)

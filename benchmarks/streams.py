@@ -1,7 +1,7 @@
 """Confirmed messages a second and broker CPU for each: streams and AMQP, here and on stock RabbitMQ.
 
     python -m benchmarks.streams --env local [--seconds 5] [--rounds 9] [--client-tls] [--skip-stock]
-                                 [--only TEXT] [--previous ENV]
+                                 [--skip-plaintext] [--only TEXT] [--previous ENV]
 
 Needs a deployed lab, and for streams `access.protocols.stream`, a C compiler and 11 GB of disk.
 A round takes about 5 minutes.
@@ -26,7 +26,6 @@ from dataclasses import replace
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks import flow_control
 from benchmarks.nfs_model import use_nfs_model
 from benchmarks.progress import say
 from benchmarks.ratios import paired_ratio
@@ -45,16 +44,12 @@ from rabbitmq_ec2.settings.load import load_environment
 SIZE, MOST_MESSAGES = 100, 30_000_000
 """Three replicas of these take 10 GB. Streams are deleted after each case."""
 
-ONE_QUEUE = "AMQP, one quorum queue, 1 KiB"
-TUNED = f"{ONE_QUEUE}, soft limit 512"
-"""Only this project runs it. The other brokers keep their defaults, so it is compared with their ONE_QUEUE."""
-
 STREAMS = Plan(protocol=STREAM, messages=MOST_MESSAGES, size=SIZE, queues=3, connections=3, in_flight=20_000)
 CASES = {
     "stream": STREAMS,
     "stream, sub-entries of 100": replace(STREAMS, sub_entry_size=100, batch_size=4000, in_flight=50_000),
     "AMQP, quorum queues": Plan(messages=1_000_000, size=SIZE, queues=3, connections=3, in_flight=2000),
-    ONE_QUEUE: Plan(messages=1_000_000, size=1024, queues=1, connections=1, in_flight=2000),
+    "AMQP, one quorum queue, 1 KiB": Plan(messages=1_000_000, size=1024, queues=1, connections=1, in_flight=2000),
 }
 
 COLUMNS = ("confirmed/s", "99 % ms", "broker µs", "client µs", "bytes", "lost", "twice")
@@ -148,20 +143,13 @@ def measure_turn(deployment: Deployment, brokers: str, plans: dict[str, Plan], s
     warm_up(deployment, plans)
     measure_cases(deployment, brokers, plans, samples)
 
-    if brokers == OURS and ONE_QUEUE in plans:
-        try:
-            flow_control.apply(deployment, flow_control.SOFT_LIMIT)
-            measure_cases(deployment, brokers, {TUNED: plans[ONE_QUEUE]}, samples)
-        finally:
-            flow_control.apply(deployment, flow_control.DEFAULTS)
-
 
 def summary(samples: Samples, baselines: list[str]) -> Table:
     table = Table("load", "median", OURS, *baselines, *(f"ratio to {name}" for name in baselines))
 
     for name, column in dict.fromkeys(key[:2] for key in samples):
         ours = samples[name, column, OURS]
-        others = [samples[ONE_QUEUE if name == TUNED else name, column, brokers] for brokers in baselines]
+        others = [samples[name, column, brokers] for brokers in baselines]
         medians = [f"{statistics.median(values):,.2f}" if values else "" for values in (ours, *others)]
         table.add_row(name, column, *medians, *(paired_ratio(ours, other) for other in others))
     return table
@@ -175,6 +163,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=9, help="four times as many halve a ratio's interval")
     parser.add_argument("--client-tls", action="store_true", help="connect the clients with TLS")
     parser.add_argument("--skip-stock", action="store_true", help="restart no broker")
+    parser.add_argument("--skip-plaintext", action="store_true", help="run stock RabbitMQ only with TLS between nodes")
     parser.add_argument("--only", default="", metavar="TEXT", help="the cases that have it in their name, such as AMQP")
     parser.add_argument("--previous", metavar="ENV", help="a second lab, which the previous release has deployed")
     arguments = parser.parse_args()
@@ -191,7 +180,7 @@ def main() -> None:
             require_plain_streams(lab)
         use_nfs_model(lab)
 
-    stock = [] if arguments.skip_stock else [STOCK_WITH_TLS, STOCK]
+    stock = [] if arguments.skip_stock else [STOCK_WITH_TLS] if arguments.skip_plaintext else [STOCK_WITH_TLS, STOCK]
     baselines = [PREVIOUS, *stock] if previous else stock
     order, running = [OURS, *baselines], ""
     samples: Samples = defaultdict(list)
