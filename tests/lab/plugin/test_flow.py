@@ -1,5 +1,6 @@
 """Publishers of large messages take turns and never stall, and a few of small ones get a wider window."""
 
+import os
 import random
 import socket
 import ssl
@@ -13,6 +14,7 @@ import pytest
 import trustme
 from pika.exceptions import NackError
 
+from rabbitmq_ec2.lab.system import run
 from rabbitmq_ec2.loadtest.fast_amqp import Address, Publisher
 from tests.lab.migration.test_own_shovels import ENABLE
 from tests.lab.plugin.values.amqp import Amqp091
@@ -167,6 +169,47 @@ def test_a_receive_buffer_is_locked_below_tls_too(team, channel, queue):
                 start(sender("amqp091", client, queue), 10)
                 eventually(lambda: number(team.broker, LOCKED_BUFFERS) == 1)
             eventually(lambda: depth(channel, queue) == 11)
+
+
+@contextmanager
+def slow_loopback():
+    """Every packet waits 20 ms, behind others that go round and round. Not every kernel has netem."""
+    run(["tc", "qdisc", "add", "dev", "lo", "root", "tbf", "rate", "32mbit", "burst", "10k", "limit", "64m"])
+
+    with socket.socket(type=socket.SOCK_DGRAM) as filler, ThreadPoolExecutor() as pool:
+        filler.bind(("127.0.0.1", 0))
+        filler.connect(filler.getsockname())
+        for _ in range(10):
+            filler.send(bytes(8000))
+
+        def circulate():
+            while packet := filler.recv(8000):
+                filler.send(packet)
+
+        pool.submit(circulate)
+        try:
+            yield
+        finally:
+            filler.send(b"")
+
+
+@pytest.mark.drill
+def test_a_distant_publishers_receive_buffer_is_not_locked(tmp_path):
+    def in_own_network():
+        os.unshare(os.CLONE_NEWNET)
+        run(["ip", "link", "set", "lo", "mtu", "9001", "up"])
+
+        with plain_brokers(broker_image(), tmp_path, 1) as broker:
+            team = Team(broker, "far")
+            with slow_loopback(), broker.channel(vhost=team.name) as channel:
+                declare(channel, "q")
+                with publishers(team, channel, "q") as start, silent(broker, team.name, "q"):
+                    start(OF_PUBLISHER + 1)
+                    eventually(lambda: number(broker, WAITING) == 1)
+                    assert number(broker, LOCKED_BUFFERS) == 0
+
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(in_own_network).result()
 
 
 def test_messages_below_a_turns_size_count_together(team, channel, queue):
