@@ -467,8 +467,11 @@ open_early(Handle, #window{pause = fetching, ref = Ref} = Window, Milliseconds, 
         {'$gen_cast', {queue_event, _, {?MODULE, {_, Ref, {fetched, _, _, _} = Step}}}} -> step(Handle, Step, Window, State)
     after Milliseconds -> unsent
     end;
+%% Small messages do not count, because they may wait in memory anyway.
 open_early(Handle, #window{sent = Sent, waiting = Waiting} = Window, _, State) ->
-    case safeguard_handovers:fits(lists:sum([Bytes || {delivery, _, _, Bytes, _} <- queue:to_list(Waiting)])) of
+    Large = [Bytes || {delivery, _, Ids, Bytes, _} <- queue:to_list(Waiting), Bytes div length(Ids) > ?SMALL],
+
+    case safeguard_handovers:fits(lists:sum(Large)) of
         true -> resume(Handle, Window#window{passed = Sent, unsettled = #{}}, State);
         false -> unsent
     end.

@@ -3,6 +3,7 @@
 %% They no longer count as ready, so an application takes them for delivered. Each consumer's process first reads them into
 %% memory, as stock RabbitMQ would have done long before. If they do not fit there, the deletion is refused.
 -module(safeguard_handovers).
+-include_lib("rabbit_common/include/rabbit.hrl").
 -export([delete_with/7, hand_over_own/2, ask_local/3, set_waiting/2, fits/1]).
 
 %% Milliseconds for a node's consumers to read their messages. A gigabyte takes 8 s at 128 MiB/s.
@@ -19,9 +20,9 @@
 -type queue_name() :: {resource, binary(), queue, binary()}.
 
 %% Every protocol and the command line come through here, but not the deletion of a virtual host, which must not fail.
-%% A quorum queue refuses both conditions anyway.
+%% A quorum queue refuses both conditions anyway. `rabbitmqctl delete_queue --force` acts as the internal user.
 -spec delete_with(fun(), term(), pid() | undefined, boolean(), boolean(), binary(), boolean()) -> term().
-delete_with(Delete, {resource, _, queue, _} = QName, Connection, false, false, User, ChecksOwner) ->
+delete_with(Delete, {resource, _, queue, _} = QName, Connection, false, false, User, ChecksOwner) when User =/= ?INTERNAL_USER ->
     case is_waiting(self(), QName) orelse keeps_unsent(QName) of
         true ->
             rabbit_misc:precondition_failed(
@@ -47,6 +48,8 @@ keeps_unsent(QName) ->
     maybe
         {ok, Q} ?= quorum_compat_queue:lookup(QName),
         {Name, _} = Leader ?= quorum_compat_queue:leader(Q),
+        {ok, _, #{num_checked_out := Assigned}} ?= quorum_compat_queue:ask(Leader, overview, [], ?QUERY),
+        true ?= Assigned > 0,
         {ok, Index, Effects} ?= quorum_compat_queue:ask(Leader, state_enter, [eol], ?QUERY),
 
         Clients = [Pid || {send_msg, Pid, eol, _} <- Effects, Pid =/= self()],
@@ -113,6 +116,8 @@ is_waiting(Pid, QName) ->
 
 %% RabbitMQ's own measurement includes more than Erlang's, but is up to a second old.
 -spec fits(non_neg_integer()) -> boolean().
+fits(0) ->
+    true;
 fits(Bytes) ->
     case vm_memory_monitor:get_memory_use(bytes) of
         {_, infinity} -> true;

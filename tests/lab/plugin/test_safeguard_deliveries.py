@@ -46,6 +46,7 @@ LEAVE_LITTLE_MEMORY = """
 persistent_term:put(watermark, vm_memory_monitor:get_vm_memory_high_watermark()),
 vm_memory_monitor:set_vm_memory_high_watermark({absolute, erlang:memory(total) * 4 div 3 + (20 bsl 20)}).
 """
+LEAVE_NO_MEMORY = "vm_memory_monitor:set_vm_memory_high_watermark({absolute, 1 bsl 20})."
 RESTORE_MEMORY = """
 vm_memory_monitor:set_vm_memory_high_watermark(persistent_term:get(watermark)).
 """
@@ -316,6 +317,44 @@ def test_a_deletion_is_refused_while_the_unsent_messages_do_not_fit_into_memory(
 
         assert receive(client, queue.published, accept=False) == queue.everything()
         queue.delete()
+
+
+def test_a_memory_alarm_stops_no_deletion_of_small_messages_and_no_forced_one(team, declare):
+    small, large = declare(), declare()
+    small.publish([16_000] * 1500)
+    large.publish(SHORT_BACKLOG)
+    force = f"""
+        Name = rabbit_misc:r(<<"{team.name}">>, queue, <<"{large.name}">>),
+        rabbit_amqqueue:delete_with(Name, false, false, <<"rmq-internal">>).
+    """
+
+    with team.client("amqp091") as client, team.client("amqp091") as other, little_memory(team.broker):
+        subscribe(client, small, "amqp091")
+        subscribe(other, large, "amqp091")
+        eventually(lambda: small.ready() == large.ready() == 0)
+        team.broker.evaluate(LEAVE_NO_MEMORY)
+
+        small.delete()
+        assert receive(client, small.published, accept=False) == small.everything()
+        assert team.broker.evaluate(force).startswith("{ok,")
+
+
+def test_the_deletion_of_an_idle_queue_does_not_wait_for_a_busy_consumer(team, declare):
+    queues = [declare() for _ in range(5)]
+    channels = "[sys:ACTION(Pid) || Pid <- rabbit_channel:list_local(), safeguard_checkouts:has_outlet(Pid)]."
+
+    with queues[0].consumer() as channel:
+        for queue in queues:
+            channel.basic_consume(queue.name, lambda *_: None)
+
+        team.broker.evaluate(channels.replace("ACTION", "suspend"))
+        start = time.monotonic()
+        for queue in queues:
+            queue.delete()
+        seconds = time.monotonic() - start
+        team.broker.evaluate(channels.replace("ACTION", "resume"))
+
+    assert seconds < len(queues)
 
 
 def test_a_cancellation_is_answered_if_the_queue_is_deleted_meanwhile(team, declare):
