@@ -1,7 +1,7 @@
 %% Reads and returns the messages that a quorum queue has assigned to a consumer, for safeguard_deliveries. It uses only
 %% commands that every replica knows. The state is that of rabbit_fifo_client, which a process has for each queue.
 -module(safeguard_checkouts).
--export([checkout/5, outlet/0, has_outlet/1, consumers/1, set_consumers/2, acknowledges/2, fetch/4, give_back/3, skip/3, unseen/3]).
+-export([checkout/5, outlet/0, outlet/1, consumers/1, set_consumers/2, acknowledges/2, fetch/4, give_back/3, skip/3, unseen/3]).
 
 -internals([{state, cfg}, {state, consumers}, {cfg, servers}, {consumer, key}, {consumer, last_msg_id}, {consumer, ack}]).
 
@@ -39,11 +39,11 @@ outlet() ->
         Outlet -> Outlet
     end.
 
--spec has_outlet(pid()) -> boolean().
-has_outlet(Pid) ->
+-spec outlet(pid()) -> safeguard_outlets:outlet() | none.
+outlet(Pid) ->
     case process_info(Pid, {dictionary, ?MODULE}) of
-        {_, Outlet} -> Outlet =/= undefined andalso Outlet =/= none;
-        undefined -> false
+        {_, Outlet} when Outlet =/= undefined -> Outlet;
+        _ -> none
     end.
 
 %% RabbitMQ only looks up tags in this map, so an entry with any other key simply ends with the state.

@@ -8,7 +8,7 @@
 %% For the queue, a waiting message is delivered, and its consumer timeout runs, as it does in stock RabbitMQ.
 -module(safeguard_deliveries).
 -include_lib("rabbit_common/include/rabbit_framing.hrl").
--export([is_active/0, start_counting/0, handle_ra_event/5, handle_method/4, cancel/4, settle/6]).
+-export([is_active/0, start_counting/0, is_counting/1, handle_ra_event/5, handle_method/4, cancel/4, settle/6]).
 
 %% Bytes in a full window, which the last delivery may exceed. That is several times a socket's buffer, so it stays busy.
 -define(WINDOW, (8 bsl 20)).
@@ -62,6 +62,9 @@ is_active() ->
 start_counting() ->
     put(?MODULE, counts),
     ok.
+
+-spec is_counting(pid()) -> boolean().
+is_counting(Pid) -> process_info(Pid, {dictionary, ?MODULE}) =:= {{dictionary, ?MODULE}, counts}.
 
 %% Part of the guard in safeguard_client_state.
 -spec handle_ra_event(fun(), tuple(), term(), term(), state()) -> tuple().

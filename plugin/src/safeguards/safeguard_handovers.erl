@@ -62,7 +62,7 @@ keeps_unsent(QName) ->
 %% Runs in a process of its own, which takes late answers with it.
 -spec ask_local(queue_name(), {atom(), non_neg_integer()}, [pid()]) -> sent | unsent.
 ask_local(QName, {Name, Index}, Clients) ->
-    case [Pid || Pid <- Clients, node(Pid) =:= node(), safeguard_checkouts:has_outlet(Pid)] of
+    case [Pid || Pid <- Clients, node(Pid) =:= node(), safeguard_checkouts:outlet(Pid) =/= none] of
         [] ->
             sent;
         Consumers ->
@@ -96,14 +96,18 @@ await_answers(QName, [Pid | Others] = Consumers, Start) ->
         {_, unsent} -> unsent
     after ?POLL ->
         Elapsed = now_ms() - Start,
-        case is_waiting(Pid, QName) of
+        case is_behind(Pid, QName) of
             true when Elapsed >= ?TIMEOUT -> unsent;
             true -> await_answers(QName, Consumers, Start);
             false -> await_answers(QName, [One || One <- Consumers, may_answer(One, QName, Elapsed)], Start)
         end
     end.
 
-may_answer(Pid, QName, Elapsed) -> is_waiting(Pid, QName) orelse (Elapsed < ?GRACE andalso is_process_alive(Pid)).
+may_answer(Pid, QName, Elapsed) -> is_behind(Pid, QName) orelse (Elapsed < ?GRACE andalso is_process_alive(Pid)).
+
+%% A process that writes to its socket itself can be blocked there, before it has seen the deliveries that would wait.
+is_behind(Pid, QName) ->
+    is_waiting(Pid, QName) orelse (safeguard_checkouts:outlet(Pid) =:= stomp andalso safeguard_deliveries:is_counting(Pid)).
 
 %% Whether the calling process has waiting messages of this queue. Others can read that while it is blocked.
 -spec set_waiting(queue_name(), boolean()) -> ok.

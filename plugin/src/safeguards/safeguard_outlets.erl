@@ -3,6 +3,10 @@
 -export([init/2, handle_credit_reply/3, find/0, after_sending/3]).
 -export_type([outlet/0]).
 
+%% Milliseconds within which an idle STOMP connection answers, and how often a busy one is asked. Two times pass a full window.
+-define(IDLE, 5).
+-define(ATTEMPTS, 4).
+
 -type outlet() :: {channel, Writer :: pid()}
                 | {session, Writer :: pid()}
                 | stomp % from RabbitMQ 4.4 on, where the connection's process writes to the socket
@@ -67,7 +71,7 @@ after_sending({session, _}, Tag, Done) ->
 after_sending({channel, Writer}, _, Done) ->
     in_background(fun() -> rabbit_writer:flush(Writer) end, Done);
 after_sending({stomp, Client, Reader}, _, Done) ->
-    in_background(fun() -> ping(Client), gen_server:call(Reader, {info, []}, infinity) end, Done);
+    in_background(fun() -> ping(Client), await_idle(Reader, ?ATTEMPTS) end, Done);
 after_sending(stomp, _, Done) ->
     Done(),
     [].
@@ -79,6 +83,15 @@ handle_credit_reply(_, Reply, Session) when is_function(element(3, Reply), 0) ->
     Session;
 handle_credit_reply(Handle, Reply, Session) ->
     Handle(Reply, Session).
+
+%% While it is blocked on its socket, an UNSUBSCRIBE can line up behind the request. RabbitMQ would drop the deliveries after that.
+await_idle(_, 0) ->
+    ok;
+await_idle(Reader, Attempts) ->
+    case timer:tc(gen_server, call, [Reader, {info, []}, infinity], millisecond) of
+        {Milliseconds, _} when Milliseconds < ?IDLE -> ok;
+        _ -> await_idle(Reader, Attempts - 1)
+    end.
 
 %% A gen_server answers after the messages that it already has.
 ping(Pid) -> sys:statistics(Pid, get, infinity).

@@ -286,6 +286,43 @@ def test_a_slow_consumer_gets_what_a_deleted_queue_had_assigned_to_it(team, decl
     assert numbers == queue.everything()
 
 
+def test_a_stomp_consumer_that_reads_nothing_during_a_deletion_loses_nothing(team, declare):
+    """From RabbitMQ 4.4 on, its process is blocked on the socket, so the deletion is refused."""
+    queue = declare()
+    queue.publish(SHORT_BACKLOG)
+    flush_log(team.broker)
+
+    numbers = []
+    with suppress(RefusedError), team.client("stomp") as client:
+        subscribe(client, queue, "stomp-auto")
+        eventually(lambda: queue.ready() == 0)
+        with suppress(pika.exceptions.ChannelClosedByBroker):
+            queue.delete()
+        numbers += receive(client, queue.published, accept=False)
+
+    assert numbers == queue.everything()
+
+
+def test_a_stomp_consumer_that_unsubscribes_while_it_is_behind_gets_or_leaves_every_message(team, declare):
+    queue = declare()
+    queue.publish([MIB] * 40)
+    flush_log(team.broker)
+
+    with team.client("stomp") as client:
+        subscribe(client, queue, "stomp-auto")
+        eventually(lambda: queue.ready() == 0)
+        held_mib(team.broker)  # by then, the socket is full
+        client.write(b"UNSUBSCRIBE\nid:1\nreceipt:1\n\n\0")
+        held_mib(team.broker)
+        while client.next_frame().startswith(b"MESSAGE"):
+            pass
+        numbers = [number_of(message) for message in client.deliveries]
+
+    with queue.consumer() as channel:
+        numbers += [number for _, number in take(channel, queue, queue.published - len(numbers), auto_ack=True)]
+    assert numbers == queue.everything()
+
+
 def test_a_slow_consumer_that_deletes_its_own_queue_gets_its_messages(team, declare):
     queue = declare()
     queue.publish(SHORT_BACKLOG)
@@ -341,7 +378,7 @@ def test_a_memory_alarm_stops_no_deletion_of_small_messages_and_no_forced_one(te
 
 def test_the_deletion_of_an_idle_queue_does_not_wait_for_a_busy_consumer(team, declare):
     queues = [declare() for _ in range(5)]
-    channels = "[sys:ACTION(Pid) || Pid <- rabbit_channel:list_local(), safeguard_checkouts:has_outlet(Pid)]."
+    channels = "[sys:ACTION(Pid) || Pid <- rabbit_channel:list_local(), safeguard_checkouts:outlet(Pid) =/= none]."
 
     with queues[0].consumer() as channel:
         for queue in queues:
