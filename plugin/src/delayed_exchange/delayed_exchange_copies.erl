@@ -3,7 +3,11 @@
 %% One command removes the original and adds the copy, and the queue ignores it once it has taken the original back. So a
 %% replaced worker, however late it acts, cannot revive a message that was canceled or purged. Nor does the cap apply.
 -module(delayed_exchange_copies).
--export([replace/3]).
+-export([replace/3, reclaim/3]).
+
+%% Bytes that a snapshot must free: in all, and for each message that it lists (do_snapshot/6, rabbit_fifo.erl).
+-define(RECLAIMABLE, 10000000).
+-define(PER_MESSAGE, 32).
 
 -type id() :: non_neg_integer().
 
@@ -15,6 +19,23 @@ replace(QName, Worker, Copies) ->
                 none -> []
             end,
     [{taken, Taken}, {refused, maps:keys(Copies) -- Taken}].
+
+%% The queue does not count a replaced original as removed, so it takes no snapshot, and writes both to its files.
+%% Takes and returns the bytes that were replaced since the last snapshot that this asked for.
+-spec reclaim(rabbit_amqqueue:name(), #{id() => mc:state()}, non_neg_integer()) -> non_neg_integer().
+reclaim(QName, Copies, Before) ->
+    Bytes = Before + lists:sum([delayed_exchange_message:size(Copy) || _ := Copy <- Copies]),
+    maybe
+        true ?= Bytes > ?RECLAIMABLE,
+        {ok, Q} ?= quorum_compat_queue:lookup(QName),
+        {ok, Total} ?= quorum_compat_queue:query(Q, query_messages_total),
+        true ?= Bytes > Total * ?PER_MESSAGE,
+
+        _ = rabbit_quorum_queue:force_checkpoint_on_queue(QName),
+        0
+    else
+        _ -> Bytes
+    end.
 
 replaced(Q, Worker, Copies) ->
     maybe

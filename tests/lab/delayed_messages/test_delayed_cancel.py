@@ -295,6 +295,18 @@ def test_a_replaced_worker_does_not_revive_a_canceled_message_with_its_copy(chan
     assert (later.cancel("retry"), later.overview()) == ("not_found", [1, 1])
 
 
+def test_a_replaced_original_takes_no_disk_space(team, channel, later):
+    properties = pika.BasicProperties(headers={"x-delay": HOUR}, expiration="600000")
+    for _ in range(100):
+        channel.basic_publish(FRONT, "due", bytes(1_000_000), properties)
+    later.await_waiting(100)
+
+    later.evaluate("ra_log_wal:force_roll_over(ra_log_wal), timer:sleep(3000).")
+    configs = team.brokers.root.glob("srv/1/data/*/quorum/*/*/config")
+    [queue] = [file.parent for file in configs if f"{team.name}_{DELAYED}{EXCHANGE}" in file.read_text()]
+    assert 100e6 < sum(file.stat().st_size for file in queue.glob("*.segment")) < 125e6
+
+
 def test_a_new_worker_takes_back_what_a_lost_cancellation_held(channel, later):
     for name in ("first", "second", "last"):
         schedule(channel, name)
