@@ -27,7 +27,7 @@ features() ->
       "Publishers of large messages can cause a memory alarm, and one busy quorum queue is slower."},
      {[safeguard_inheritance], "A policy without a dead-letter exchange makes its queues drop dead letters."},
      {[safeguard_leftovers, safeguard_leftover_files],
-      "After a partition, a deleted queue's clients on the returned node wait until they reconnect, and its files stay."},
+      "After a partition, a deleted queue's clients on the returned node wait until they reconnect, and nothing names its files."},
      {[safeguard_reconnects], "A worker that ignores basic.cancel gets no more messages after a consumer timeout."},
      {[safeguard_reports], "The crash report of a large process can exhaust the node's memory."},
      {[safeguard_watchdog], "A shared process that RabbitMQ has given up on stays down until the broker restarts."},

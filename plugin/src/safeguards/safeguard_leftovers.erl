@@ -64,7 +64,7 @@ check(HasReturned) ->
     Unguarded = [Peer || {Peer, {ok, undefined}} <- lists:zip(Peers, erpc:multicall(Peers, erlang, whereis, [?SERVER], ?SOON))],
     lists:foreach(fun(Peer) -> attempt(fun() -> stop_leftovers(Peer) end) end, Unguarded),
 
-    safeguard_leftover_files:sweep().
+    safeguard_leftover_files:look().
 
 %% A peer, the storage or the metadata store may not answer. The next check tries again.
 attempt(Fun) ->

@@ -147,6 +147,11 @@ def warnings(brokers):
     return "\n".join(leftover_replicas(brokers.api("GET", "plugin-status")))
 
 
+def kept(brokers, number):
+    [node] = (node for node in brokers.api("GET", "plugin-status") if node["node"] == f"b{number}@localhost")
+    return node["leftover_replicas"]
+
+
 def directory(brokers, number, vhost, queue):
     """Of the queue's replica on that broker."""
     replica = f"ra_directory:uid_of(quorum_queues, {NAME % (vhost, queue)})"
@@ -156,10 +161,11 @@ def directory(brokers, number, vhost, queue):
     return found
 
 
-def delete_files(brokers, number, internal_name):
-    """Runs the runbook's command."""
+def delete_files(brokers, number, internal_name=None):
+    """Runs the runbook's command for one replica, or for all."""
     section = (PROJECT / "docs/runbook.md").read_text().split("## Leftover replicas\n")[1].split("\n## ")[0]
-    [command] = re.findall(r"^sudo rabbitmqctl (.*)$", section, re.MULTILINE)
+    one, every = re.findall(r"^sudo rabbitmqctl (.*)$", section, re.MULTILINE)
+    command = one if internal_name else every
     return rabbitmqctl(brokers, command, {"INTERNAL_NAME": internal_name}, number).output.strip()
 
 
@@ -307,10 +313,11 @@ def test_the_leftovers_are_stopped_and_a_live_replica_is_not(brokers, absence):
     assert findings(brokers) == ([], [])
 
 
-def test_a_leftovers_files_are_deleted_if_its_majority_is_gone_and_otherwise_named(brokers, absence):
-    eventually(lambda: [name for name, files in absence.files.items() if files.exists()] == ["only-replica"])
-    expected = f"b3@localhost keeps the files of replicas that belong to no queue: {VHOST}_only-replica; see"
-    eventually(lambda: warnings(brokers).startswith(expected))
+def test_a_leftovers_files_are_kept_and_named(brokers, absence):
+    expected = {f"{CASES[name].vhost}_{name}" for name in absence.files}
+    eventually(lambda: expected <= set(kept(brokers, 3)))
+    assert warnings(brokers).startswith("b3@localhost keeps the files of replicas that belong to no queue: ")
+    assert all((files / "config").exists() for files in absence.files.values())
 
 
 def test_a_stopped_leftover_has_no_raft_metrics(brokers, absence):
@@ -387,6 +394,9 @@ def test_a_renamed_queue_can_shrink_and_grow_and_its_name_is_used_again(brokers,
 def test_the_runbook_deletes_the_files_that_a_node_has_kept(brokers, absence):
     assert delete_files(brokers, 3, f"{VHOST}_only-replica") == "ok"
     assert not absence.files["only-replica"].exists()
+
+    delete_files(brokers, 3)
+    assert not any(files.exists() for files in absence.files.values())
 
     brokers.evaluate(CHECK_NOW, 3)
     eventually(lambda: not warnings(brokers))
@@ -492,26 +502,28 @@ def test_a_replica_that_its_queue_does_not_know_is_named_and_replaced_unless_the
         brokers.api("DELETE", f"queues/%2F/{queue}")
 
 
-SWEEP = "safeguard_leftover_files:sweep()."
+LOOK = "safeguard_leftover_files:look()."
 LEAVE_ONLY_A_STOPPED_REPLICA = """
 ok = ra:stop_server(quorum_queues, {'%2F_last', node()}),
 [ok = ra:force_delete_server(quorum_queues, {'%2F_last', Node}) || Node <- nodes()].
 """
 
 
-def test_the_last_replica_of_an_existing_queue_keeps_its_files(brokers):
+def test_the_last_replica_of_a_queue_keeps_its_files(brokers):
+    """Without the record, it is as if the peers had been restored from before the declaration."""
     publish(brokers, "last", ["kept"], 1, "/")
     files = directory(brokers, 3, "/", "last")
     brokers.evaluate(LEAVE_ONLY_A_STOPPED_REPLICA, 3)
 
-    brokers.evaluate(SWEEP, 3)
+    brokers.evaluate(LOOK, 3)
     assert "no leftover replica of that name" in delete_files(brokers, 3, "%2F_last")
     assert (files / "config").exists()
     assert "last" not in warnings(brokers)
 
     brokers.evaluate(DELETE_RECORD % ("/", "last"), 3)
-    brokers.evaluate(SWEEP, 3)
-    eventually(lambda: not files.exists())
+    brokers.evaluate(LOOK, 3)
+    assert (files / "config").exists()
+    eventually(lambda: "%2F_last" in kept(brokers, 3))
 
 
 def test_a_queue_that_has_lost_only_its_record_keeps_its_files(brokers):
@@ -520,7 +532,7 @@ def test_a_queue_that_has_lost_only_its_record_keeps_its_files(brokers):
 
     brokers.evaluate(DELETE_RECORD % ("/", "unrecorded"))
     together(*((brokers.evaluate, CHECK_NOW, number) for number in (1, 2, 3)))
-    eventually(lambda: warnings(brokers).count("%2F_unrecorded") == 3)
+    eventually(lambda: all("%2F_unrecorded" in kept(brokers, number) for number in (1, 2, 3)))
     assert all((one / "config").exists() for one in files)
 
 
