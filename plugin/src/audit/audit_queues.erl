@@ -57,7 +57,7 @@ total_for(Actor, Q) ->
     end.
 
 %% Each request changes nothing, because the queue knows no such consumer, and is handled after this process's earlier ones.
-await_acknowledgments(rabbit_quorum_queue, Q) -> quorum_compat_queue:command(Q, {settle, {~"audit", self()}, []});
+await_acknowledgments(rabbit_quorum_queue, Q) -> quorum_compat_queue:command(Q, {settle, {~"audit", self()}, []}, ?COUNTING);
 await_acknowledgments(rabbit_classic_queue, Q) -> rabbit_amqqueue:notify_down_all([amqqueue:get_pid(Q)], whereis(init), ?COUNTING).
 
 %% Ready, unacknowledged and delayed messages, and dead letters that the queue has not passed on.

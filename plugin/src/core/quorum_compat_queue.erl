@@ -4,7 +4,7 @@
 %% the leader would crash. So the consistent query here ignores the state, and a local query, which Ra catches, follows it.
 -module(quorum_compat_queue).
 -export([is_of_probe/1, lookup/1, leader/1, query/2, query/3, ask/4, confirm_leader/2, applied/2, command/2, insist/2]).
--export([pipeline/2]).
+-export([command/3, pipeline/2]).
 %% For Ra, and for the boot check
 -export([answer/4, make/1]).
 
@@ -106,8 +106,11 @@ unreadable({Name, _}, Function, Why) ->
     plugin_parts:report("cannot read ~ts of queue ~ts (~ts)", [Function, Name, Why]),
     unreadable.
 
-command(Q, Command) ->
-    case call(fun() -> ra:process_command(leader(Q), make(Command), ?REQUEST) end) of
+command(Q, Command) -> command(Q, Command, ?REQUEST).
+
+-spec command(amqqueue:amqqueue(), tuple(), timeout()) -> {ok, term()} | unavailable.
+command(Q, Command, Timeout) ->
+    case call(fun() -> ra:process_command(leader(Q), make(Command), Timeout) end) of
         {ok, Result, _} -> {ok, Result};
         _ -> unavailable
     end.
