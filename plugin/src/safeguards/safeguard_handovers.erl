@@ -4,7 +4,7 @@
 %% memory, as stock RabbitMQ would have done long before. If they do not fit there, the deletion is refused.
 -module(safeguard_handovers).
 -include_lib("rabbit_common/include/rabbit.hrl").
--export([delete_with/7, hand_over_own/2, ask_local/3, set_waiting/2, fits/1]).
+-export([delete_with/7, hand_over_own/2, ask_local/4, set_waiting/2, fits/1]).
 
 %% Milliseconds for a node's consumers to read their messages. A gigabyte takes 8 s at 128 MiB/s.
 -define(TIMEOUT, 10000).
@@ -51,18 +51,20 @@ keeps_unsent(QName) ->
         {ok, _, #{num_checked_out := Assigned}} ?= quorum_compat_queue:ask(Leader, overview, [], ?QUERY),
         true ?= Assigned > 0,
         {ok, Index, Effects} ?= quorum_compat_queue:ask(Leader, state_enter, [eol], ?QUERY),
+        {ok, _, Consumers} ?= quorum_compat_queue:ask(Leader, query_consumers, [], ?QUERY),
 
         Clients = [Pid || {send_msg, Pid, eol, _} <- Effects, Pid =/= self()],
+        Subscribers = #{element(1, Consumer) => true || _ := Consumer <- Consumers},
         Nodes = [Node || Node <- [node() | nodes()], lists:any(fun(Pid) -> node(Pid) =:= Node end, Clients)],
-        Answers = erpc:multicall(Nodes, ?MODULE, ask_local, [QName, {Name, Index}, Clients], ?TIMEOUT + 3 * ?GRACE),
+        Answers = erpc:multicall(Nodes, ?MODULE, ask_local, [QName, {Name, Index}, Clients, Subscribers], ?TIMEOUT + 3 * ?GRACE),
         lists:member({ok, unsent}, Answers)
     else _ -> false
     end.
 
 %% Runs in a process of its own, which takes late answers with it.
--spec ask_local(queue_name(), {atom(), non_neg_integer()}, [pid()]) -> sent | unsent.
-ask_local(QName, {Name, Index}, Clients) ->
-    case [Pid || Pid <- Clients, node(Pid) =:= node(), safeguard_checkouts:outlet(Pid) =/= none] of
+-spec ask_local(queue_name(), {atom(), non_neg_integer()}, [pid()], #{pid() => true}) -> sent | unsent.
+ask_local(QName, {Name, Index}, Clients, Subscribers) ->
+    case [Pid || Pid <- Clients, node(Pid) =:= node(), may_hold(safeguard_checkouts:outlet(Pid), Pid, Subscribers)] of
         [] ->
             sent;
         Consumers ->
@@ -74,6 +76,10 @@ ask_local(QName, {Name, Index}, Clients) ->
             lists:foreach(Ask, Consumers),
             await_answers(QName, Consumers, Start)
     end.
+
+%% The clients include publishers. A STOMP connection that another queue's messages block would count as behind.
+may_hold(stomp, Pid, Subscribers) -> is_map_key(Pid, Subscribers);
+may_hold(Outlet, _, _) -> Outlet =/= none.
 
 request(QName, Deadline, Answer) -> {queue_event, QName, {?MODULE, {Deadline, Answer}}}.
 

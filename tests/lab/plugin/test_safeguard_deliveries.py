@@ -303,6 +303,21 @@ def test_a_stomp_consumer_that_reads_nothing_during_a_deletion_loses_nothing(tea
     assert numbers == queue.everything()
 
 
+def test_a_blocked_stomp_client_stops_no_deletion_of_a_queue_that_it_has_only_published_to(team, declare):
+    jobs, results = declare(), declare()
+    jobs.publish(SHORT_BACKLOG)
+
+    with team.client("stomp") as client, results.consumer() as channel:
+        client.produce("", results.name, b"done", {})
+        channel.basic_consume(results.name, lambda *_: None)
+        subscribe(client, jobs, "stomp-auto")
+        eventually(lambda: jobs.ready() == results.ready() == 0)
+        held_mib(team.broker)  # by then, the socket is full
+
+        results.delete()
+        assert receive(client, jobs.published, accept=False) == jobs.everything()
+
+
 def test_a_stomp_consumer_that_unsubscribes_while_it_is_behind_gets_or_leaves_every_message(team, declare):
     queue = declare()
     queue.publish([MIB] * 40)
