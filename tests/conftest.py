@@ -41,6 +41,13 @@ def aws(monkeypatch: pytest.MonkeyPatch) -> EmulatedAws:
     return found
 
 
+SAME_PORTS = {
+    "tests/lab/plugin/test_safeguard_leftovers.py",
+    *(f"tests/lab/teams/test_{name}.py" for name in ("protocol_limits", "lost_access", "plan", "team_activity")),
+}
+"""Their brokers have the same `cluster` number, so they must not run at once."""
+
+
 class BySubject(LoadScopeScheduling):  # type: ignore[misc]
     """A file's tests stay together. So do all that synthesise, for which one process starts the CDK, once; and all that
     use the same lab, while those in its folders by subject have labs or brokers of their own.
@@ -48,6 +55,9 @@ class BySubject(LoadScopeScheduling):  # type: ignore[misc]
 
     def _split_scope(self, nodeid: str) -> str:
         file, _, _ = nodeid.partition("::")
+        if file in SAME_PORTS:
+            return "same ports"
+
         folder = next((shared for shared in ("tests/synth/", "tests/lab/") if file.startswith(shared)), file)
         has_own_lab = folder == "tests/lab/" and file.count("/") > 2 and not file.startswith("tests/lab/clients/")
         return file if has_own_lab else folder
