@@ -22,6 +22,7 @@ import pika
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.nfs_model import use_nfs_model
 from rabbitmq_ec2.cluster.backup.archive import MESSAGES
 from rabbitmq_ec2.cluster.limits import DEAD_LETTER, DISCARD, UNROUTABLE
 from rabbitmq_ec2.drills.application import Application
@@ -190,6 +191,7 @@ def main() -> None:
     parser.add_argument("--large-messages", type=int, nargs=2, default=[8, 64])
     arguments = parser.parse_args()
     deployment = Deployment(load_environment(arguments.env))
+    use_nfs_model(deployment)
     show(*(measure(deployment, megabytes) for megabytes in arguments.megabytes))
     show(*(measure_large(deployment, count) for count in arguments.large_messages))
 

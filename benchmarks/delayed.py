@@ -19,6 +19,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.delayed_backlog import CASES, Backlog
+from benchmarks.nfs_model import use_nfs_model
 from rabbitmq_ec2.cluster.limits import DELAYED
 from rabbitmq_ec2.drills.cluster import WatchedCluster
 from rabbitmq_ec2.drills.delayed_load import Load, Result, address_of, run
@@ -138,6 +139,8 @@ def main() -> None:
     parser.add_argument("--part", type=float, default=1, help="share of the messages")
     arguments = parser.parse_args()
     deployment = Deployment(load_environment(arguments.env))
+    use_nfs_model(deployment)
+
     with tempfile.TemporaryDirectory() as logs, WatchedCluster(deployment, Path(logs)) as cluster:
         benchmark = Benchmark(cluster, 0.05 if arguments.quick else arguments.part, arguments.case or CASES)
         for name in arguments.only or MEASUREMENTS:
