@@ -1,26 +1,36 @@
-%% Makes a publisher of large messages wait for its turn (safeguard_flow_turns). RabbitMQ's own flow control counts messages,
-%% so each publisher can have about 430 in transit, whatever their size.
+%% Makes a publisher of large messages, or of a slow team, wait for its turn (safeguard_flow_turns). RabbitMQ's own flow
+%% control counts messages, so each publisher can have about 430 in transit, whatever their size.
 %%
 %% A publisher is the process that has the queues' clients: a channel, an AMQP 1.0 session, or an MQTT or STOMP connection.
 %% Its feeder is the process that reads its messages, which calls these functions. Only the feeder ever waits, so that the
 %% publisher goes on to take the answers that make room.
 -module(safeguard_flow).
--export([portion/2, take_turn/3, await_turn/2, is_feeder_and_publisher/0]).
+-export([portion/3, take_turn/3, await_turn/2, is_feeder_and_publisher/0]).
 
-%% Bytes below which a message does not count. RabbitMQ's own limit on those comes to less than 2 MiB.
+%% Bytes below which a message counts only while its team is slow. RabbitMQ's own limit on those comes to less than 2 MiB.
 -define(SMALL, 4096).
+%% The least bytes that a message counts, about what the log stores for an empty one.
+-define(LIGHTEST, 512).
 %% Bytes that are collected before they count, so that the cost of a turn is small beside that of its messages.
+%% Each of a flood's publishers has that much in transit uncounted.
 -define(PORTION, 131072).
+-define(PORTION_OF_SMALL, 32768).
 %% Milliseconds for which await_turn/2 waits, well below the timeout of the AMQP client's calls.
 -define(LONGEST_WAIT, 10000).
 
 %% Returns the bytes that count with this message, or 0. A process has one sum for each key of its dictionary.
--spec portion(atom(), non_neg_integer()) -> non_neg_integer().
-portion(_, Size) when Size < ?SMALL ->
-    0;
-portion(Key, Size) ->
+-spec portion(atom(), safeguard_flow_turns:team(), non_neg_integer()) -> non_neg_integer().
+portion(Key, _, Size) when Size >= ?SMALL ->
+    collect(Key, Size, ?PORTION);
+portion(Key, Team, Size) ->
+    case safeguard_flow_pace:is_slow(Team) of
+        true -> collect(Key, max(Size, ?LIGHTEST), ?PORTION_OF_SMALL);
+        false -> 0
+    end.
+
+collect(Key, Size, Portion) ->
     case Size + case erase(Key) of undefined -> 0; Earlier -> Earlier end of
-        Sum when Sum < ?PORTION -> put(Key, Sum), 0;
+        Sum when Sum < Portion -> put(Key, Sum), 0;
         Sum -> Sum
     end.
 

@@ -13,7 +13,7 @@
 -spec process_frame(fun(), tuple(), non_neg_integer(), tuple()) -> tuple().
 process_frame(Process, {content_header, _, _, Size, Properties} = Frame, Number, Reader) when is_binary(Properties) ->
     maybe
-        Bytes = safeguard_flow:portion(?SUM, Size + byte_size(Properties)),
+        Bytes = safeguard_flow:portion(?SUM, team(Reader), Size + byte_size(Properties)),
         true ?= Bytes > 0 andalso field(v1, connection_state, Reader) =:= running,
         {Channel, _} ?= get({channel, Number}),
 
@@ -36,7 +36,7 @@ process_frame(Process, Frame, Number, Reader) ->
 %% RabbitMQ stops reading after a header if it has noted a reason. Some clients, such as amqplib, interleave their channels'
 %% frames, so the connection must not wait for the room of bodies that come after this header.
 take_turn(Channel, Bytes, Reader) ->
-    case safeguard_flow:take_turn(field(connection, vhost, field(v1, connection, Reader)), Channel, Bytes) of
+    case safeguard_flow:take_turn(team(Reader), Channel, Bytes) of
         go ->
             safeguard_flow_socket:unlock(),
             Reader;
@@ -54,5 +54,7 @@ follow(Number, Message) ->
     ok.
 
 arriving() -> case get(?ARRIVING) of undefined -> #{}; Messages -> Messages end.
+
+team(Reader) -> field(connection, vhost, field(v1, connection, Reader)).
 
 field(Record, Field, Value) -> element(safeguard_code:internal(rabbit_reader, {Record, Field}), Value).

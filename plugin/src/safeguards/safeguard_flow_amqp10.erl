@@ -18,7 +18,7 @@ handle_session_frame(Handle, Number, {#'v1_0.transfer'{more = More}, Payload} = 
 
     case More of
         true -> put(?PARTS, Size), Next;
-        _ -> take_turn(Number, safeguard_flow:portion(?SUM, Size), Next)
+        _ -> take_turn(Number, safeguard_flow:portion(?SUM, team(Next), Size), Next)
     end;
 handle_session_frame(Handle, Number, Frame, Reader) ->
     Handle(Number, Frame, Reader).
@@ -30,7 +30,7 @@ take_turn(Number, Bytes, Reader) ->
         #{Number := Session} ?= field(v1, tracked_channels, Reader),
         ok = safeguard_flow_turns:handed_over(Session, Bytes, connection_pid),
 
-        wait ?= safeguard_flow:take_turn(field(v1_connection, vhost, field(v1, connection, Reader)), Session, Bytes),
+        wait ?= safeguard_flow:take_turn(team(Reader), Session, Bytes),
         safeguard_flow_socket:lock(field(v1, sock, Reader)),
         set_paused(true, Reader)
     else
@@ -51,6 +51,8 @@ set_paused(IsPaused, Reader) ->
         {Heartbeater, false} -> rabbit_heartbeat:resume_monitor(Heartbeater)
     end,
     setelement(position(v1, pending_recv), Reader, IsPaused).
+
+team(Reader) -> field(v1_connection, vhost, field(v1, connection, Reader)).
 
 field(Record, Field, Value) -> element(position(Record, Field), Value).
 

@@ -11,7 +11,7 @@
 do(Do, Channel, Method, #content{payload_fragments_rev = Body} = Content) ->
     case get('$initial_call') of
         {amqp_channel, _, _} when node(Channel) =:= node() ->
-            in_turn(Channel, safeguard_flow:portion(?SUM, iolist_size(Body)), fun() -> Do(Channel, Method, Content) end);
+            in_turn(Channel, safeguard_flow:portion(?SUM, unknown, iolist_size(Body)), fun() -> Do(Channel, Method, Content) end);
         _ ->
             Do(Channel, Method, Content)
     end;
@@ -33,7 +33,7 @@ in_turn(Channel, Bytes, Send) ->
 cast_flow(Cast, Client, Method, {amqp_msg, _, Body} = Message) when is_binary(Body); is_list(Body) ->
     ok = Cast(Client, Method, Message),
 
-    case safeguard_flow:portion(?SUM, iolist_size(Body)) of
+    case safeguard_flow:portion(?SUM, unknown, iolist_size(Body)) of
         0 ->
             ok;
         Bytes ->

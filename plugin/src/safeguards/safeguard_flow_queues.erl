@@ -1,4 +1,4 @@
-%% Counts a publisher's large messages from when it sends them to a quorum queue until that has answered (safeguard_flow).
+%% Counts a publisher's messages from when it sends them to a quorum queue until that has answered (safeguard_flow).
 %% A refused message is never sent, so it does not count.
 -module(safeguard_flow_queues).
 -include_lib("rabbit_common/include/resource.hrl").
@@ -9,13 +9,14 @@
 -define(COUNTED, flow_queues_counted).
 
 -spec deliver0(fun(), rabbit_amqqueue:name(), term(), mc:state(), tuple()) -> tuple().
-deliver0(Deliver, QName, Correlation, Msg, Client) ->
+deliver0(Deliver, #resource{virtual_host = Team} = QName, Correlation, Msg, Client) ->
     {Properties, Body} = mc:size(Msg),
     Size = Properties + Body,
 
     case Deliver(QName, Correlation, Msg, safeguard_flow_window:fit(QName, Correlation, Size, Client)) of
         {ok, Next, _} = Result ->
-            count(QName, safeguard_flow:portion(?SUM, Size), Client, Next),
+            safeguard_flow_pace:sent(QName, Client, Next),
+            count(QName, safeguard_flow:portion(?SUM, Team, Size), Client, Next),
             Result;
         Refusal ->
             Refusal
@@ -50,6 +51,8 @@ handle_event(Handle, QName, Event, Client) ->
     end.
 
 uncount(QName, Client) ->
+    safeguard_flow_pace:answered(QName, Client),
+
     maybe
         {Seqs, Others} ?= maps:take(QName, counted()),
         {Open, Answered} = lists:partition(fun(Seq) -> Client =/= deleted andalso safeguard_client_state:is_pending(Seq, Client) end, Seqs),

@@ -1,4 +1,4 @@
-%% Counts the bytes of large messages that this node's publishers have in transit, and gives turns in order of arrival while
+%% Counts the bytes that this node's publishers have in transit, and gives turns in order of arrival while
 %% there is room (safeguard_flow). Teams do not wait for one another.
 %%
 %% Bytes count from their turn until the publisher has handled them, and then until each quorum queue has answered. Every
@@ -15,6 +15,8 @@
 %% At a round trip of 50 ms, they allow 160 and 80 MiB/s.
 -define(OF_TEAM, 8388608).
 -define(OF_PUBLISHER, 4194304).
+%% Bytes from which a slow team waits (safeguard_flow_pace). EFS with 64 MiB/s stores those of three nodes in 0.3 s.
+-define(OF_SLOW_TEAM, 2097152).
 %% So many of a team's publishers at a time may pass its line, each with at most these bytes: one turn for messages of up to
 %% 64 KiB. They then need not wait behind a silent queue or slow clients. More would let a flood pass, and starve the line.
 -define(PASSING, 8).
@@ -27,6 +29,9 @@
 %% their publisher, so that a queue without a leader does not stop the team's other queues.
 -define(OVERDUE, 5000).
 -define(FORGOTTEN, 30000).
+%% Fewer bytes than these are small messages, which are overdue sooner. RabbitMQ's own limit still holds for them.
+-define(OF_SMALL, 131072).
+-define(SMALL_OVERDUE, 1000).
 
 %% A virtual host. With `unknown`, it is that of the publisher's last queue.
 -type team() :: binary() | unknown.
@@ -107,9 +112,9 @@ handle_call({How, Given, Pid, Bytes}, From, Before) ->
 
 -spec handle_cast(tuple(), #state{}) -> {noreply, #state{}}.
 handle_cast({handed_over, Pid, Key, Bytes}, State) ->
-    {noreply, release(Pid, [turn], count(Pid, Key, Bytes, ?OVERDUE, watch(Pid, State)))};
+    {noreply, release(Pid, [turn], count(Pid, Key, Bytes, due(Bytes), watch(Pid, State)))};
 handle_cast({enqueued, Team, Pid, Key, Bytes, IsFeeder}, State) when IsFeeder; is_map_key(Pid, State#state.publishers) ->
-    {noreply, serve(Pid, count(Pid, Key, Bytes, ?OVERDUE, set_team(Pid, Team, watch(Pid, State))))};
+    {noreply, serve(Pid, count(Pid, Key, Bytes, due(Bytes), set_team(Pid, Team, watch(Pid, State))))};
 handle_cast({answered, Pid, Keys}, State) ->
     {noreply, release(Pid, Keys, State)};
 handle_cast(_, State) ->
@@ -160,6 +165,9 @@ set_team(Pid, Team, State) ->
 
 reserve(Pid, Bytes, State) -> count(Pid, turn, Bytes, ?RESERVED, State).
 
+due(Bytes) when Bytes < ?OF_SMALL -> ?SMALL_OVERDUE;
+due(_) -> ?OVERDUE.
+
 count(Pid, Key, Bytes, Milliseconds, State) ->
     Count = #count{bytes = min(Bytes, ?HEAVIEST), timer = timer(Pid, Key, Milliseconds)},
     store(Pid, Key, Count, uncount(Pid, Key, State)).
@@ -200,10 +208,12 @@ add(Team, More, #state{bytes = Bytes} = State) ->
 
 bytes(Team, #state{bytes = Bytes}) -> maps:get(Team, Bytes, 0).
 
+room(Team) -> case safeguard_flow_pace:is_slow(Team) of true -> ?OF_SLOW_TEAM; false -> ?OF_TEAM end.
+
 %% Publishers with overdue bytes leave half of the team's room to the others.
 has_room(Pid, #state{publishers = Publishers} = State) ->
     #{Pid := #publisher{team = Team, bytes = Bytes, overdue = Overdue}} = Publishers,
-    OfTeam = case Overdue of 0 -> ?OF_TEAM; _ -> ?OF_TEAM div 2 end,
+    OfTeam = case Overdue of 0 -> room(Team); _ -> room(Team) div 2 end,
     bytes(Team, State) < OfTeam andalso Bytes < ?OF_PUBLISHER.
 
 %% ---- Lines ----
@@ -214,7 +224,7 @@ serve(Pid, State) ->
     let_pass(Team, serve(Team, line(Team, State), [], State)).
 
 serve(Team, Line, Passed, State) ->
-    case bytes(Team, State) < ?OF_TEAM andalso Line of
+    case bytes(Team, State) < room(Team) andalso Line of
         [#waiter{from = From, publisher = Pid, bytes = Bytes} = Waiter | Rest] ->
             case has_room(Pid, State) of
                 true ->

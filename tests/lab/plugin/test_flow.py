@@ -28,7 +28,7 @@ from tests.lab.teams.test_team_limits import MIB, deploy
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("flow")]
 
 BODY = b"x" * MIB
-OF_PUBLISHER, OF_TEAM = 4, 8
+OF_PUBLISHER, OF_TEAM, OF_SLOW_TEAM = 4, 8, 2
 """MiB in transit."""
 SLACK = 8
 """The messages that a connection has read by the time it stops."""
@@ -54,6 +54,8 @@ def team(tmp_path_factory):
 @pytest.fixture
 def channel(team):
     """After each test, nothing may count any longer. The broker would forget a count by itself after 30 s."""
+    team.broker.evaluate("ets:match_delete(plugin_parts, {{safeguard_flow_pace, '_'}, '_'}).")
+
     with team.broker.channel(vhost=team.name) as channel:
         yield channel
         eventually(lambda: number(team.broker, COUNTED) == 0, 20)
@@ -273,6 +275,77 @@ def test_ordinary_messages_pass_the_teams_line(team, channel, queue, protocol):
             assert number(team.broker, WAITING) > 0
 
         eventually(lambda: depth(channel, queue) == 40)
+
+
+def is_slow(team):
+    return team.broker.evaluate(f'safeguard_flow_pace:is_slow(<<"{team.name}">>).') == "true"
+
+
+def make_slow(team):
+    """For longer than a test lasts."""
+    until = "erlang:monotonic_time(millisecond) + 120000"
+    team.broker.evaluate(f'ets:insert(plugin_parts, {{{{safeguard_flow_pace, <<"{team.name}">>}}, {until}}}).')
+
+
+def test_a_late_answer_makes_its_team_slow_for_a_while_and_silence_does_not(team, channel, queue):
+    other = Team(team.broker, "bystander")
+
+    with publishers(team, channel, queue) as start:
+        eventually(lambda: not is_slow(team))
+        with silent(team.broker, team.name, queue) as sent:
+            start(1, b"small")
+            settled(sent)
+            assert not is_slow(team)
+
+        eventually(lambda: is_slow(team))
+        assert not is_slow(other)
+
+        def is_over():
+            start(1, b"prompt")
+            return not is_slow(team)
+
+        eventually(is_over)
+
+
+def test_a_slow_team_has_less_room(team, channel, queue):
+    make_slow(team)
+
+    with publishers(team, channel, queue, count=8) as start:
+        with silent(team.broker, team.name, queue):
+            start(1)
+            eventually(lambda: number(team.broker, WAITING) == 8 - OF_SLOW_TEAM)
+
+        eventually(lambda: depth(channel, queue) == 8)
+
+
+@pytest.mark.parametrize("protocol", ["amqp091", "amqp10", "mqtt", "stomp"])
+def test_a_slow_teams_small_messages_take_turns_and_stop_none_of_its_other_queues(team, channel, queue, protocol):
+    other, body = team.new_name(), bytes(4000)
+    declare(channel, other)
+    make_slow(team)
+
+    with publishers(team, channel, queue, protocol, count=40) as start:
+        with silent(team.broker, team.name, queue):
+            start(100, body)
+            eventually(lambda: number(team.broker, WAITING) > 0)
+
+            for _ in range(100):
+                channel.basic_publish("", other, body)
+            assert depth(channel, other) == 100
+
+        eventually(lambda: depth(channel, queue) == 40 * 100)
+
+
+def test_small_messages_count_only_while_their_team_is_slow(team, channel, queue):
+    with publishers(team, channel, queue) as start:
+        eventually(lambda: not is_slow(team))
+        with silent(team.broker, team.name, queue) as sent:
+            start(USUAL - 1, bytes(4000))
+            assert (settled(sent), number(team.broker, COUNTED)) == (USUAL - 1, 0)
+
+            make_slow(team)
+            start(100, b"")
+            eventually(lambda: number(team.broker, COUNTED) == 1)
 
 
 def test_a_connection_that_interleaves_its_channels_does_not_wait_for_itself(team):
