@@ -23,8 +23,13 @@
 portion(Key, _, Size) when Size >= ?SMALL ->
     collect(Key, Size, ?PORTION);
 portion(Key, Team, Size) ->
-    case safeguard_flow_pace:is_slow(Team) of
-        true -> collect(Key, max(Size, ?LIGHTEST), ?PORTION_OF_SMALL);
+    maybe
+        Bytes = collect({small, Key}, max(Size, ?LIGHTEST), ?PORTION_OF_SMALL),
+        true ?= Bytes > 0,
+        safeguard_flow_pace:seen(Key, Team, Bytes),
+        true ?= safeguard_flow_pace:is_slow(Team),
+        Bytes
+    else
         false -> 0
     end.
 

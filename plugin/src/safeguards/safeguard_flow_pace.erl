@@ -1,27 +1,35 @@
-%% Notices that a team's quorum queues answer slowly, which tightens its flow control on this node (safeguard_flow).
+%% Notices that a team sends more than its quorum queues keep up with, and slows it down on this node (safeguard_flow).
 %%
 %% Bytes in transit beyond what the storage takes in a moment add nothing to a team's rate, and other teams wait behind them.
-%% Only an answer is slow, so a queue without a leader changes nothing. A publisher's distance is no part of the time.
+%% The signs are a late answer and a burst of small messages. A queue without a leader gives neither, nor does a distant
+%% publisher.
 -module(safeguard_flow_pace).
 -include_lib("rabbit_common/include/resource.hrl").
--export([is_slow/1, sent/3, answered/2]).
+-export([is_slow/1, seen/3, sent/3, answered/2]).
 
-%% Milliseconds from which an answer is slow, many times what a write to EFS takes.
--define(SLOW, 250).
+%% Milliseconds from which an answer is late, many times what a write to EFS takes.
+-define(LATE, 250).
 %% Milliseconds for which a team then counts as slow. They outlast the pause in which the log is flushed.
 -define(LASTS, 5000).
+%% Bytes a millisecond. A burst is what takes longer than a late answer at that rate, which is 1 MiB at once.
+-define(RATE, 4096).
 -define(TABLE, plugin_parts).
 
 %% A publisher times one command for each queue at a time. Its dictionary has them by queue.
 -record(timed, {seq :: non_neg_integer(), since :: integer()}).
 
-%% The table is missing while the application is not running.
 -spec is_slow(term()) -> boolean().
-is_slow(Team) ->
-    try ets:lookup(?TABLE, {?MODULE, Team}) of
-        [{_, Until}] -> now_ms() < Until;
-        [] -> false
-    catch error:badarg -> false
+is_slow(Team) -> remaining(Team) > 0.
+
+%% Takes bytes of small messages. A flood's connections would otherwise read all that RabbitMQ allows before the first late
+%% answer. Each place that a message passes has a sum of its own.
+-spec seen(atom(), safeguard_flow_turns:team(), pos_integer()) -> term().
+seen(_, unknown, _) ->
+    ok;
+seen(Place, Team, Bytes) ->
+    case remaining({Place, Team}) + Bytes div ?RATE of
+        Behind when Behind < ?LATE -> last({Place, Team}, Behind);
+        _ -> slow_down(Team)
     end.
 
 %% Takes the queue's client before and after a message.
@@ -41,18 +49,25 @@ answered(#resource{virtual_host = Team} = QName, Client) ->
         false ?= Client =/= deleted andalso safeguard_client_state:is_pending(Seq, Client),
         put(?MODULE, maps:remove(QName, timed())),
 
-        Now = now_ms(),
-        true ?= Now - Since >= ?SLOW,
-        set_slow(Team, Now)
+        true ?= now_ms() - Since >= ?LATE,
+        slow_down(Team)
     end.
 
-%% A new slow period removes the rows of those that have ended, such as a deleted virtual host's.
-set_slow(Team, Now) ->
-    try
-        _ = is_slow(Team) orelse ets:select_delete(?TABLE, [{{{?MODULE, '_'}, '$1'}, [{'=<', '$1', Now}], [true]}]),
-        ets:insert(?TABLE, {{?MODULE, Team}, Now + ?LASTS})
-    catch error:badarg -> false
+%% A new slow period removes the rows that have ended, such as a deleted virtual host's.
+slow_down(Team) ->
+    _ = is_slow(Team) orelse in_table(fun() -> ets:select_delete(?TABLE, [{{{?MODULE, '_'}, '$1'}, [{'=<', '$1', now_ms()}], [true]}]) end),
+    last(Team, ?LASTS).
+
+last(Key, Milliseconds) -> in_table(fun() -> ets:insert(?TABLE, {{?MODULE, Key}, now_ms() + Milliseconds}) end).
+
+remaining(Key) ->
+    case in_table(fun() -> ets:lookup(?TABLE, {?MODULE, Key}) end) of
+        [{_, Until}] -> max(0, Until - now_ms());
+        _ -> 0
     end.
+
+%% The table is missing while the application is not running.
+in_table(Use) -> try Use() catch error:badarg -> false end.
 
 timed() -> case get(?MODULE) of undefined -> #{}; ByQueue -> ByQueue end.
 

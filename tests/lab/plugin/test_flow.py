@@ -307,6 +307,16 @@ def test_a_late_answer_makes_its_team_slow_for_a_while_and_silence_does_not(team
         eventually(is_over)
 
 
+def test_a_burst_of_small_messages_makes_its_team_slow_before_any_answer(team, channel, queue):
+    with publishers(team, channel, queue, count=8) as start:
+        eventually(lambda: not is_slow(team))
+        with silent(team.broker, team.name, queue):
+            start(400, bytes(4000))
+            eventually(lambda: number(team.broker, COUNTED) > 0)
+
+        eventually(lambda: depth(channel, queue) == 8 * 400)
+
+
 def test_a_slow_team_has_less_room(team, channel, queue):
     make_slow(team)
 
@@ -345,7 +355,7 @@ def test_small_messages_count_only_while_their_team_is_slow(team, channel, queue
 
             make_slow(team)
             start(100, b"")
-            eventually(lambda: number(team.broker, COUNTED) == 1)
+            eventually(lambda: number(team.broker, COUNTED) > 0)
 
 
 def test_a_connection_that_interleaves_its_channels_does_not_wait_for_itself(team):
