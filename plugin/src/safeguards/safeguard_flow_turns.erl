@@ -32,6 +32,8 @@
 %% Fewer bytes than these are small messages, which are overdue sooner. RabbitMQ's own limit still holds for them.
 -define(OF_SMALL, 131072).
 -define(SMALL_OVERDUE, 1000).
+%% Milliseconds. Small messages leave the line if all of their publisher's earlier ones are answered by then.
+-define(PROMPT, 250).
 
 %% A virtual host. With `unknown`, it is that of the publisher's last queue.
 -type team() :: binary() | unknown.
@@ -41,7 +43,7 @@
 %% Until its team is known, a publisher is a team of its own.
 -record(publisher, {team :: binary() | pid(), counts = #{} :: #{term() => #count{}},
                     bytes = 0 :: non_neg_integer(), overdue = 0 :: non_neg_integer()}).
--record(waiter, {from :: gen_server:from(), publisher :: pid(), bytes :: pos_integer()}).
+-record(waiter, {from :: gen_server:from(), publisher :: pid(), bytes :: pos_integer(), since :: integer()}).
 -record(state, {publishers = #{} :: #{pid() => #publisher{}},
                 bytes = #{} :: #{binary() | pid() => pos_integer()},
                 lines = #{} :: #{binary() | pid() => [#waiter{}, ...]},
@@ -106,8 +108,8 @@ handle_call({How, Given, Pid, Bytes}, From, Before) ->
         {false, try_take} ->
             {reply, full, State};
         {false, take} ->
-            Waiter = #waiter{from = From, publisher = Pid, bytes = Bytes},
-            {noreply, let_pass(Team, set_line(Team, line(Team, State) ++ [Waiter], State))}
+            Waiter = #waiter{from = From, publisher = Pid, bytes = Bytes, since = now_ms()},
+            {noreply, let_pass(Team, let_prompt_go(Pid, set_line(Team, line(Team, State) ++ [Waiter], State)))}
     end.
 
 -spec handle_cast(tuple(), #state{}) -> {noreply, #state{}}.
@@ -221,7 +223,7 @@ has_room(Pid, #state{publishers = Publishers} = State) ->
 %% Gives turns in the team of this publisher. One that is at its own limit keeps its place, and delays no other.
 serve(Pid, State) ->
     Team = team(Pid, State),
-    let_pass(Team, serve(Team, line(Team, State), [], State)).
+    let_pass(Team, let_prompt_go(Pid, serve(Team, line(Team, State), [], State))).
 
 serve(Team, Line, Passed, State) ->
     case bytes(Team, State) < room(Team) andalso Line of
@@ -235,6 +237,19 @@ serve(Team, Line, Passed, State) ->
             end;
         _ ->
             set_line(Team, lists:reverse(Passed, Line), State)
+    end.
+
+%% Such a publisher adds to no backlog, so it must not wait for the team's slow or silent queues.
+let_prompt_go(Pid, #state{publishers = Publishers} = State) ->
+    maybe
+        #{Pid := #publisher{team = Team, bytes = 0}} ?= Publishers,
+        #waiter{from = From, bytes = Bytes, since = Since} = Waiter ?= lists:keyfind(Pid, #waiter.publisher, line(Team, State)),
+        true ?= Bytes < ?OF_SMALL andalso now_ms() - Since < ?PROMPT,
+
+        gen_server:reply(From, go),
+        reserve(Pid, Bytes, set_line(Team, lists:delete(Waiter, line(Team, State)), State))
+    else
+        _ -> State
     end.
 
 %% A publisher keeps its place among those that pass until it has nothing in transit but overdue bytes.
@@ -264,3 +279,5 @@ line(Team, #state{lines = Lines}) -> maps:get(Team, Lines, []).
 
 set_line(Team, [], #state{lines = Lines} = State) -> State#state{lines = maps:remove(Team, Lines)};
 set_line(Team, Line, #state{lines = Lines} = State) -> State#state{lines = Lines#{Team => Line}}.
+
+now_ms() -> erlang:monotonic_time(millisecond).

@@ -346,6 +346,25 @@ def test_a_slow_teams_small_messages_take_turns_and_stop_none_of_its_other_queue
         eventually(lambda: depth(channel, queue) == 40 * 100)
 
 
+@pytest.mark.parametrize("protocol", ["amqp091", "amqp10", "mqtt", "stomp"])
+def test_a_slow_teams_small_messages_do_not_wait_while_their_own_queue_answers(team, channel, queue, protocol):
+    """The silent queue's messages take the room and all places that pass the line, and are overdue only after 5 s."""
+    other = team.new_name()
+    declare(channel, other)
+    channel.queue_bind(other, "amq.topic", other)
+    make_slow(team)
+
+    with publishers(team, channel, queue, count=40) as larger, publishers(team, channel, other, protocol) as small:
+        with silent(team.broker, team.name, queue):
+            larger(30, bytes(16_000))
+            eventually(lambda: number(team.broker, WAITING) > 20)
+
+            small(150, bytes(3000))
+            eventually(lambda: depth(channel, other) == 150, 2)
+
+        eventually(lambda: depth(channel, queue) == 40 * 30)
+
+
 def test_small_messages_count_only_while_their_team_is_slow(team, channel, queue):
     with publishers(team, channel, queue) as start:
         eventually(lambda: not is_slow(team))
