@@ -13,18 +13,17 @@
 -define(LIGHTEST, 512).
 %% Bytes that are collected before they count, so that the cost of a turn is small beside that of its messages.
 %% Each of a flood's publishers has that much in transit uncounted.
--define(PORTION, 131072).
--define(PORTION_OF_SMALL, 32768).
+-define(PORTION, 32768).
 %% Milliseconds for which await_turn/2 waits, well below the timeout of the AMQP client's calls.
 -define(LONGEST_WAIT, 10000).
 
 %% Returns the bytes that count with this message, or 0. A process has one sum for each key of its dictionary.
 -spec portion(atom(), safeguard_flow_turns:team(), non_neg_integer()) -> non_neg_integer().
 portion(Key, _, Size) when Size >= ?SMALL ->
-    collect(Key, Size, ?PORTION);
+    collect(Key, Size);
 portion(Key, Team, Size) ->
     maybe
-        Bytes = collect({small, Key}, max(Size, ?LIGHTEST), ?PORTION_OF_SMALL),
+        Bytes = collect({small, Key}, max(Size, ?LIGHTEST)),
         true ?= Bytes > 0,
         safeguard_flow_pace:seen(Key, Team, Bytes),
         true ?= safeguard_flow_pace:is_slow(Team),
@@ -33,9 +32,9 @@ portion(Key, Team, Size) ->
         false -> 0
     end.
 
-collect(Key, Size, Portion) ->
+collect(Key, Size) ->
     case Size + case erase(Key) of undefined -> 0; Earlier -> Earlier end of
-        Sum when Sum < Portion -> put(Key, Sum), 0;
+        Sum when Sum < ?PORTION -> put(Key, Sum), 0;
         Sum -> Sum
     end.
 

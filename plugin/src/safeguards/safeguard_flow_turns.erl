@@ -17,11 +17,14 @@
 -define(OF_PUBLISHER, 4194304).
 %% Bytes from which a slow team waits (safeguard_flow_pace). EFS with 64 MiB/s stores those of three nodes in 0.3 s.
 -define(OF_SLOW_TEAM, 2097152).
-%% So many of a team's publishers at a time may pass its line, each with at most these bytes: one turn for messages of up to
-%% 64 KiB. They then need not wait behind a silent queue or slow clients. More would let a flood pass, and starve the line.
+%% The most bytes of a light turn, which those for messages of up to 96 KiB are. It need not wait behind a silent queue or
+%% slow clients: it leaves the line if all of its publisher's earlier bytes are answered within these milliseconds.
+-define(LIGHT, 131072).
+-define(PROMPT, 250).
+%% Otherwise, so many of a team's publishers at a time may pass with that little in transit. More would let a flood pass, and
+%% starve the line.
 -define(PASSING, 8).
--define(LIGHT, 196608).
-%% The most bytes that one message counts, so that a publisher can send its next one while the last is stored.
+%% The most bytes that one message counts, so that the next one can be read while the last is stored.
 -define(HEAVIEST, 3145728).
 %% Milliseconds for which a turn is kept for a message that has not been read. A slow client thus delays no other for long.
 -define(RESERVED, 250).
@@ -29,11 +32,6 @@
 %% their publisher, so that a queue without a leader does not stop the team's other queues.
 -define(OVERDUE, 5000).
 -define(FORGOTTEN, 30000).
-%% Fewer bytes than these are small messages, which are overdue sooner. RabbitMQ's own limit still holds for them.
--define(OF_SMALL, 131072).
--define(SMALL_OVERDUE, 1000).
-%% Milliseconds. Small messages leave the line if all of their publisher's earlier ones are answered by then.
--define(PROMPT, 250).
 
 %% A virtual host. With `unknown`, it is that of the publisher's last queue.
 -type team() :: binary() | unknown.
@@ -114,9 +112,9 @@ handle_call({How, Given, Pid, Bytes}, From, Before) ->
 
 -spec handle_cast(tuple(), #state{}) -> {noreply, #state{}}.
 handle_cast({handed_over, Pid, Key, Bytes}, State) ->
-    {noreply, release(Pid, [turn], count(Pid, Key, Bytes, due(Bytes), watch(Pid, State)))};
+    {noreply, release(Pid, [turn], count(Pid, Key, Bytes, ?OVERDUE, watch(Pid, State)))};
 handle_cast({enqueued, Team, Pid, Key, Bytes, IsFeeder}, State) when IsFeeder; is_map_key(Pid, State#state.publishers) ->
-    {noreply, serve(Pid, count(Pid, Key, Bytes, due(Bytes), set_team(Pid, Team, watch(Pid, State))))};
+    {noreply, serve(Pid, count(Pid, Key, Bytes, ?OVERDUE, set_team(Pid, Team, watch(Pid, State))))};
 handle_cast({answered, Pid, Keys}, State) ->
     {noreply, release(Pid, Keys, State)};
 handle_cast(_, State) ->
@@ -167,12 +165,11 @@ set_team(Pid, Team, State) ->
 
 reserve(Pid, Bytes, State) -> count(Pid, turn, Bytes, ?RESERVED, State).
 
-due(Bytes) when Bytes < ?OF_SMALL -> ?SMALL_OVERDUE;
-due(_) -> ?OVERDUE.
-
 count(Pid, Key, Bytes, Milliseconds, State) ->
-    Count = #count{bytes = min(Bytes, ?HEAVIEST), timer = timer(Pid, Key, Milliseconds)},
+    Count = #count{bytes = weight(Bytes, team(Pid, State)), timer = timer(Pid, Key, Milliseconds)},
     store(Pid, Key, Count, uncount(Pid, Key, State)).
+
+weight(Bytes, Team) -> lists:min([Bytes, ?HEAVIEST, room(Team) div 2]).
 
 timer(Pid, Key, Milliseconds) -> erlang:start_timer(Milliseconds, self(), {Pid, Key}).
 
@@ -244,7 +241,7 @@ let_prompt_go(Pid, #state{publishers = Publishers} = State) ->
     maybe
         #{Pid := #publisher{team = Team, bytes = 0}} ?= Publishers,
         #waiter{from = From, bytes = Bytes, since = Since} = Waiter ?= lists:keyfind(Pid, #waiter.publisher, line(Team, State)),
-        true ?= Bytes < ?OF_SMALL andalso now_ms() - Since < ?PROMPT,
+        true ?= Bytes =< ?LIGHT andalso now_ms() - Since < ?PROMPT,
 
         gen_server:reply(From, go),
         reserve(Pid, Bytes, set_line(Team, lists:delete(Waiter, line(Team, State)), State))

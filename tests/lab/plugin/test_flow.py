@@ -21,14 +21,14 @@ from tests.lab.plugin.values.amqp import Amqp091
 from tests.lab.plugin.values.encoding import short
 from tests.lab.plugin.values.team import Team, broker_with_all_protocols
 from tests.lab.queues.test_queue_semantics import declare, depth, eventually
-from tests.lab.support.brokers import AMQP, broker_image, plain_brokers
+from tests.lab.support.brokers import AMQP, broker_image, broker_version, plain_brokers
 from tests.lab.support.bulk_publishers import sender
 from tests.lab.teams.test_team_limits import MIB, deploy
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("flow")]
 
 BODY = b"x" * MIB
-OF_PUBLISHER, OF_TEAM, OF_SLOW_TEAM = 4, 8, 2
+OF_PUBLISHER, OF_TEAM = 4, 8
 """MiB in transit."""
 SLACK = 8
 """The messages that a connection has read by the time it stops."""
@@ -36,6 +36,8 @@ USUAL, WIDE, PLACES = 33, 513, 8
 
 COUNTED = "lists:sum([map_size(element(3, P)) || P <- maps:values(element(2, sys:get_state('flow-turns')))])."
 WAITING = "length(lists:append(maps:values(element(4, sys:get_state('flow-turns')))))."
+CANCEL_TIMERS = """[erlang:cancel_timer(element(3, Count))
+    || _ := P <- element(2, sys:get_state('flow-turns')), _ := Count <- element(3, P)]."""
 TAKEN_PLACES = """length([Pid || [Pid] <- ets:match(plugin_parts, {{safeguard_flow_window, '_'}, '$1'}),
                                  is_process_alive(Pid)])."""
 BLOCKED_CHANNELS = """length([Pid || Pid <- rabbit_channel:list_local(),
@@ -317,19 +319,23 @@ def test_a_burst_of_small_messages_makes_its_team_slow_before_any_answer(team, c
         eventually(lambda: depth(channel, queue) == 8 * 400)
 
 
-def test_a_slow_team_has_less_room(team, channel, queue):
+@pytest.mark.parametrize("mebibytes", [1, 4])
+def test_a_slow_team_has_room_for_two_large_messages(team, channel, queue, mebibytes):
     make_slow(team)
 
     with publishers(team, channel, queue, count=8) as start:
         with silent(team.broker, team.name, queue):
-            start(1)
-            eventually(lambda: number(team.broker, WAITING) == 8 - OF_SLOW_TEAM)
+            start(1, BODY * mebibytes)
+            eventually(lambda: number(team.broker, WAITING) == 8 - 2)
 
         eventually(lambda: depth(channel, queue) == 8)
 
 
 @pytest.mark.parametrize("protocol", ["amqp091", "amqp10", "mqtt", "stomp"])
 def test_a_slow_teams_small_messages_take_turns_and_stop_none_of_its_other_queues(team, channel, queue, protocol):
+    if protocol == "stomp" and broker_version() < (4, 4):
+        pytest.skip("STOMP then publishes through the broker's own client, whose small messages take no turns")
+
     other, body = team.new_name(), bytes(4000)
     declare(channel, other)
     make_slow(team)
@@ -346,9 +352,12 @@ def test_a_slow_teams_small_messages_take_turns_and_stop_none_of_its_other_queue
         eventually(lambda: depth(channel, queue) == 40 * 100)
 
 
-@pytest.mark.parametrize("protocol", ["amqp091", "amqp10", "mqtt", "stomp"])
-def test_a_slow_teams_small_messages_do_not_wait_while_their_own_queue_answers(team, channel, queue, protocol):
-    """The silent queue's messages take the room and all places that pass the line, and are overdue only after 5 s."""
+@pytest.mark.parametrize(
+    ("protocol", "size"), [("amqp091", 3000), ("amqp091", 65536), ("amqp10", 16000), ("mqtt", 3000)]
+)
+def test_ordinary_messages_do_not_wait_while_their_own_queue_answers(team, channel, queue, protocol, size):
+    """The silent queue's messages take the room and all places that pass the line, and never become overdue."""
+    count = 100_000 // size + 1
     other = team.new_name()
     declare(channel, other)
     channel.queue_bind(other, "amq.topic", other)
@@ -357,10 +366,11 @@ def test_a_slow_teams_small_messages_do_not_wait_while_their_own_queue_answers(t
     with publishers(team, channel, queue, count=40) as larger, publishers(team, channel, other, protocol) as small:
         with silent(team.broker, team.name, queue):
             larger(30, bytes(16_000))
-            eventually(lambda: number(team.broker, WAITING) > 20)
+            assert settled(lambda: number(team.broker, WAITING)) > 20
+            team.broker.evaluate(CANCEL_TIMERS)
 
-            small(150, bytes(3000))
-            eventually(lambda: depth(channel, other) == 150, 2)
+            small(count, bytes(size))
+            eventually(lambda: depth(channel, other) == count)
 
         eventually(lambda: depth(channel, queue) == 40 * 30)
 
