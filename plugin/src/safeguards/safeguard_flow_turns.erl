@@ -38,9 +38,10 @@
 -export_type([team/0]).
 
 -record(count, {bytes :: pos_integer(), timer :: reference(), is_overdue = false :: boolean()}).
-%% Until its team is known, a publisher is a team of its own.
+%% Until its team is known, a publisher is a team of its own. A prompt one's bytes do not count for its team, or enough of
+%% those would keep the room full, and the line would never move.
 -record(publisher, {team :: binary() | pid(), counts = #{} :: #{term() => #count{}},
-                    bytes = 0 :: non_neg_integer(), overdue = 0 :: non_neg_integer()}).
+                    bytes = 0 :: non_neg_integer(), overdue = 0 :: non_neg_integer(), is_prompt = false :: boolean()}).
 -record(waiter, {from :: gen_server:from(), publisher :: pid(), bytes :: pos_integer(), since :: integer()}).
 -record(state, {publishers = #{} :: #{pid() => #publisher{}},
                 bytes = #{} :: #{binary() | pid() => pos_integer()},
@@ -163,7 +164,11 @@ set_team(Pid, Team, State) ->
 
 %% ---- Counts ----
 
-reserve(Pid, Bytes, State) -> count(Pid, turn, Bytes, ?RESERVED, State).
+reserve(Pid, Bytes, State) -> reserve(Pid, Bytes, false, State).
+
+reserve(Pid, Bytes, IsPrompt, #state{publishers = Publishers} = State) ->
+    Publisher = map_get(Pid, Publishers),
+    count(Pid, turn, Bytes, ?RESERVED, update(Pid, Publisher#publisher{is_prompt = IsPrompt}, State)).
 
 count(Pid, Key, Bytes, Milliseconds, State) ->
     Count = #count{bytes = weight(Bytes, team(Pid, State)), timer = timer(Pid, Key, Milliseconds)},
@@ -191,13 +196,19 @@ counts(Pid, #state{publishers = Publishers}) ->
     case Publishers of #{Pid := #publisher{counts = Counts}} -> Counts; _ -> #{} end.
 
 set_counts(Pid, Counts, IsOverdue, More, #state{publishers = Publishers} = State) ->
-    #{Pid := #publisher{team = Team, bytes = Bytes, overdue = Overdue} = Before} = Publishers,
+    #{Pid := #publisher{bytes = Bytes, overdue = Overdue} = Before} = Publishers,
     After = Before#publisher{counts = Counts, bytes = Bytes + More},
 
     case IsOverdue of
-        true -> State#state{publishers = Publishers#{Pid := After#publisher{overdue = Overdue + More}}};
-        false -> add(Team, More, State#state{publishers = Publishers#{Pid := After}})
+        true -> update(Pid, After#publisher{overdue = Overdue + More}, State);
+        false -> update(Pid, After, State)
     end.
+
+update(Pid, #publisher{team = Team} = After, #state{publishers = Publishers} = State) ->
+    add(Team, share(After) - share(map_get(Pid, Publishers)), State#state{publishers = Publishers#{Pid := After}}).
+
+share(#publisher{is_prompt = true}) -> 0;
+share(#publisher{bytes = Bytes, overdue = Overdue}) -> Bytes - Overdue.
 
 add(Team, More, #state{bytes = Bytes} = State) ->
     case bytes(Team, State) + More of
@@ -244,7 +255,7 @@ let_prompt_go(Pid, #state{publishers = Publishers} = State) ->
         true ?= Bytes =< ?LIGHT andalso now_ms() - Since < ?PROMPT,
 
         gen_server:reply(From, go),
-        reserve(Pid, Bytes, set_line(Team, lists:delete(Waiter, line(Team, State)), State))
+        reserve(Pid, Bytes, true, set_line(Team, lists:delete(Waiter, line(Team, State)), State))
     else
         _ -> State
     end.

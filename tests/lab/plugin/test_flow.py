@@ -375,6 +375,27 @@ def test_ordinary_messages_do_not_wait_while_their_own_queue_answers(team, chann
         eventually(lambda: depth(channel, queue) == 40 * 30)
 
 
+def test_publishers_that_leave_the_line_do_not_take_its_room(team, channel, queue):
+    """Busy ones always have something in transit, so a larger message would wait for as long as they go on."""
+    other = team.new_name()
+    declare(channel, other)
+    make_slow(team)
+
+    with publishers(team, channel, queue, count=40) as light, publishers(team, channel, other, count=2) as large:
+        with silent(team.broker, team.name, queue) as sent:
+            with silent(team.broker, team.name, other) as filled:
+                large(1)
+                eventually(lambda: filled() == 2)
+                light(1, bytes(90_000))
+                eventually(lambda: sent() == 40)
+                team.broker.evaluate(CANCEL_TIMERS)
+
+            large(1)
+            eventually(lambda: depth(channel, other) == 4, 10)
+
+        eventually(lambda: depth(channel, queue) == 40)
+
+
 def test_small_messages_count_only_while_their_team_is_slow(team, channel, queue):
     with publishers(team, channel, queue) as start:
         eventually(lambda: not is_slow(team))
