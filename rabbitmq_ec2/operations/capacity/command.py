@@ -8,7 +8,14 @@ from typing import Annotated
 import typer
 
 from rabbitmq_ec2.operations.capacity.cloudwatch import measure
-from rabbitmq_ec2.operations.capacity.figures import Figures, at_rate, check, complete, read_load_test
+from rabbitmq_ec2.operations.capacity.figures import (
+    Figures,
+    at_rate,
+    check,
+    complete,
+    read_load_test,
+    with_tested_cores,
+)
 from rabbitmq_ec2.operations.capacity.plan import Wishes, plan
 from rabbitmq_ec2.operations.capacity.screen import show
 from rabbitmq_ec2.operations.cli import Env, Json, console, reported, sized
@@ -58,8 +65,10 @@ def capacity(
         given = {name: value for name, value in given.items() if name not in ("peak_messages", "peak_cores")}
     given |= by_hand
     known, origin = check(given, "the given values"), "as given"
+    test = check(tested, str(load_test))
+    known = with_tested_cores(test, known)
     if efs_per_byte is None:
-        known = at_rate(check(tested, str(load_test)), known)
+        known = at_rate(test, known)
     if known.messages is None and known.efs_mibps is None:
         begun = begin(since)
         measured = measure(Deployment(environment), begun).model_dump(exclude_none=True)

@@ -53,6 +53,8 @@ class Figures(BaseModel):
     """Processor cores busy in the busiest minutes, of all nodes together."""
     memory_gib: Amount | None = None
     """Of the broker that uses most."""
+    uses_streams: bool = False
+    """Instead of quorum queues."""
 
 
 @dataclass(frozen=True)
@@ -80,6 +82,7 @@ class Load:
     memory_gib: float
     peak_syncs: float = 0
     backup_gib: float = 0
+    uses_streams: bool = False
 
     @property
     def payload_mibps(self) -> float:
@@ -120,6 +123,9 @@ def read_load_test(file: Path) -> dict[str, Any]:
             f"Expected a JSON object with some of {', '.join(Figures.model_fields)}.",
             ExitCode.BAD_INPUT,
         )
+    match found:
+        case {"options": {"protocol": "stream"}}:
+            return known | {"uses_streams": True}
     return known
 
 
@@ -130,6 +136,20 @@ def at_rate(test: Figures, wanted: Figures) -> Figures:
         return wanted
     estimate = metered_bytes(rate, size, wanted.batch_size or 1) / rate / size
     return wanted.model_copy(update={"efs_per_byte": None}) if estimate > test.efs_per_byte else wanted
+
+
+def with_tested_cores(test: Figures, wanted: Figures) -> Figures:
+    """`wanted`, with a load test's CPU if that shows the estimate to be too high, as it is for streams.
+
+    More or larger messages cost at most that many times as much. Fewer may cost the same, because they batch less.
+    """
+    peak, tested = max(wanted.messages or 0, wanted.peak_messages or 0), test.peak_messages or test.messages
+    if wanted.peak_cores is not None or not (test.peak_cores and tested):
+        return wanted
+
+    larger = _ratio(wanted.message_bytes, test.message_bytes) or 1
+    most = test.peak_cores * max(1, peak / tested) * max(1, larger)
+    return wanted.model_copy(update={"peak_cores": most}) if most < peak * CORE_SECONDS else wanted
 
 
 def complete(known: Figures) -> tuple[Load, list[Assumption]]:
@@ -212,6 +232,7 @@ def complete(known: Figures) -> tuple[Load, list[Assumption]]:
                 "a broker uses 0.5 GiB of memory with empty queues",
                 "four times the 128 MiB write-ahead log. Thousands of connections need more",
             ),
+            uses_streams=known.uses_streams,
         ),
         assumed,
     )

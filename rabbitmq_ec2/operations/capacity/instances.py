@@ -48,9 +48,10 @@ class Machine:
         # Each of two leads half of the queues: it sends half of the payload to consumers, and half to the other node.
         written = load.peak_efs_mibps / 3
         sent = (0 if on_ebs else written) + load.payload_mibps * growth  # EBS has its own bandwidth
+        in_memory = 0 if load.uses_streams else waiting
         return (
             load.peak_cores / 2 * room <= self.vcpus
-            and load.memory_gib + waiting * WAITING_BYTES / GIB <= self.memory_gib * MEMORY_SHARE
+            and load.memory_gib + in_memory * WAITING_BYTES / GIB <= self.memory_gib * MEMORY_SHARE
             and sent * room <= self.vcpus * MIBPS_PER_VCPU
             and (not on_ebs or written * room <= self.vcpus * EBS_MIBPS_PER_VCPU)
         )

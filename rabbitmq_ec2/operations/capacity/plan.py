@@ -114,11 +114,23 @@ def plan(environment: Environment, load: Load, assumed: list[Assumption], wishes
     needs = [
         *(_volume(storage, volume, ceiling) if isinstance(storage, Ebs) else [_throughput(storage, mibps, burst)]),
         _instance(environment, load, waiting, wishes.headroom, machine),
-        _cap("queues.max_length", length, environment.queues.max_length),
-        _cap("queues.max_length_bytes", math.ceil(length * load.message_bytes), environment.queues.max_length_bytes),
+        *_limits(environment, load, length),
     ]
     items = bill(environment, load, machine, mibps, volume) if machine else []
     return Plan(load, assumed, wishes, needs, burst, items, as_configured(environment, load))
+
+
+def _limits(environment: Environment, load: Load, length: int) -> list[Need]:
+    """A full stream holds at least half of its limit, which only counts bytes."""
+    limits, size = environment.queues, math.ceil(length * load.message_bytes)
+    if not load.uses_streams:
+        return [
+            _cap("queues.max_length", length, limits.max_length),
+            _cap("queues.max_length_bytes", size, limits.max_length_bytes),
+        ]
+
+    has = {"queues.max_length_bytes": limits.max_length_bytes, "queues.max_stream_bytes": limits.max_stream_bytes}
+    return [_cap(setting, 2 * size, limit) for setting, limit in has.items() if limit]
 
 
 def _volume(ebs: Ebs, volume: Volume, ceiling_gib: int) -> list[Need]:

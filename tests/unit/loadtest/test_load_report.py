@@ -20,7 +20,7 @@ from rabbitmq_ec2.loadtest.nodes import Usage
 from rabbitmq_ec2.loadtest.plan import Plan
 from rabbitmq_ec2.loadtest.report import page, summary, write_report
 from rabbitmq_ec2.loadtest.result import Result
-from rabbitmq_ec2.operations.capacity.figures import check, read_load_test
+from rabbitmq_ec2.operations.capacity.figures import CORE_SECONDS, check, read_load_test
 from rabbitmq_ec2.operations.clients.deployment import Deployment
 from rabbitmq_ec2.settings.load import load_environment
 from tests.unit.loadtest.test_load_accounts import done
@@ -57,6 +57,45 @@ def test_a_rate_given_by_hand_makes_the_tests_processors_void(tmp_path: Path) ->
 
     assert cores() == 1
     assert cores("--messages", "10000") > 2
+
+
+@pytest.mark.parametrize(
+    ("options", "cores"),
+    [
+        ("--messages 100000", 1),
+        ("--messages 900000", 9),
+        ("--messages 50000 --peak-messages 200000", 2),
+        ("--messages 100000 --message-bytes 400", 4),
+        ("--messages 50000 --message-bytes 10", 1),
+        ("--messages 1000", 1000 * CORE_SECONDS),
+    ],
+)
+def test_a_stream_test_sizes_the_instances_at_another_rate_too(tmp_path, options, cores):
+    report = tmp_path / "report.json"
+    report.write_text(
+        json.dumps({"messages": 100_000, "peak_messages": 100_000, "message_bytes": 100, "peak_cores": 1})
+    )
+
+    done = CliRunner().invoke(app, ["capacity", "--load-test", str(report), "--json", *options.split()])
+    assert json.loads(done.stdout)["load"]["peak_cores"] == pytest.approx(cores)
+
+
+@pytest.mark.parametrize(
+    ("protocol", "expected"),
+    [
+        ("stream", {"instance.type": "m7i.large", "queues.max_stream_bytes": "72,000,000,000"}),
+        ("amqp", {"instance.type": "m7i.24xlarge", "queues.max_length": "360,000,000"}),
+    ],
+)
+def test_messages_that_wait_in_a_stream_need_bytes_but_no_memory(tmp_path, protocol, expected):
+    report = tmp_path / "report.json"
+    figures = {"messages": 100_000, "message_bytes": 100, "efs_per_byte": 4, "peak_cores": 1}
+    report.write_text(json.dumps(figures | {"options": {"protocol": protocol}}))
+
+    arguments = ["capacity", "--env", "production", "--load-test", str(report), "--headroom", "0", "--json"]
+    needs = {need["setting"]: need["needed"] for need in json.loads(CliRunner().invoke(app, arguments).stdout)["needs"]}
+    assert expected.items() <= needs.items()
+    assert ("queues.max_length" in needs) == (protocol == "amqp")
 
 
 def test_what_nobody_measured_is_left_out() -> None:
