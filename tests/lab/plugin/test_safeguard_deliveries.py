@@ -283,6 +283,9 @@ def test_a_slow_consumer_gets_what_a_deleted_queue_had_assigned_to_it(team, decl
         deletion.result()
         numbers += receive(client, queue.published - len(numbers), accept=False)
 
+        while mode == "amqp10-auto":  # that error would interrupt the session's end, whose writer would then crash
+            client.performative()
+
     assert numbers == queue.everything()
 
 
