@@ -324,9 +324,12 @@ def test_a_slow_team_has_room_for_two_large_messages(team, channel, queue, mebib
     make_slow(team)
 
     with publishers(team, channel, queue, count=8) as start:
-        with silent(team.broker, team.name, queue):
+        with silent(team.broker, team.name, queue) as sent:
             start(1, BODY * mebibytes)
-            eventually(lambda: number(team.broker, WAITING) == 8 - 2)
+            eventually(sent)
+            team.broker.evaluate(CANCEL_TIMERS)
+
+            eventually(lambda: (sent(), number(team.broker, WAITING)) == (2, 6))
 
         eventually(lambda: depth(channel, queue) == 8)
 
