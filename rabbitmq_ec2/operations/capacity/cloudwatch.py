@@ -52,7 +52,7 @@ def measure(deployment: Deployment, since: datetime) -> Figures:
             known["peak_cores"] = max(percent.values()) / 100 * machine.vcpus
         if found["memory"]:
             known["memory_gib"] = max(found["memory"].values()) / 100 * MEMORY_SHARE * machine.memory_gib
-    return Figures(**known)
+    return Figures.model_validate(known)
 
 
 def storage_traffic(deployment: Deployment) -> dict[str, dict[str, Any]]:
