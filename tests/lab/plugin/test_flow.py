@@ -337,7 +337,7 @@ def test_a_slow_team_has_room_for_two_large_messages(team, channel, queue, mebib
 @pytest.mark.parametrize("protocol", ["amqp091", "amqp10", "mqtt", "stomp"])
 def test_a_slow_teams_small_messages_take_turns_and_stop_none_of_its_other_queues(team, channel, queue, protocol):
     if protocol == "stomp" and broker_version() < (4, 4):
-        pytest.skip("STOMP then publishes through the broker's own client, whose small messages take no turns")
+        pytest.skip("STOMP's small messages take turns only from RabbitMQ 4.4 on: set RABBITMQ")
 
     other, body = team.new_name(), bytes(4000)
     declare(channel, other)
