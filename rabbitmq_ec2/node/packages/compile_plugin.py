@@ -7,14 +7,14 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from rabbitmq_ec2.cluster.commands import Runner
-from rabbitmq_ec2.cluster.errors import Refusal
+from rabbitmq_ec2.cluster.commands import Result, Runner
+from rabbitmq_ec2.cluster.errors import NotYet, Refusal
 from rabbitmq_ec2.node.machine.files import directory, write
 
 NAME = "rabbitmq_quorum_delayed_exchange"
 
-COMPILE_LIMIT_SECONDS = 120.0
-"""Allows for an instance that has used up its CPU credits, and may need twenty times the usual time."""
+COMPILE_LIMIT_SECONDS = 300.0
+"""Each of the two steps takes about 12 s on two cores. An instance without CPU credits may need twenty times that."""
 
 REMEDY = "use a tested RabbitMQ release (versions.rabbitmq in environments/*.yaml), or fix plugin/src"
 
@@ -44,12 +44,12 @@ def build(sources: Path, root: Path, run: Runner, parts_off: Sequence[str] = ())
         write(unfinished / "ebin" / manifest.name, manifest.read_bytes())
     with_server = ["env", f"ERL_LIBS={servers[-1]}"]
     compiler = [*with_server, "erlc", "+deterministic", "-o", str(unfinished / "ebin")]
-    result = run([*compiler, *map(str, modules)], limit=COMPILE_LIMIT_SECONDS)
+    result = _finish(run, [*compiler, *map(str, modules)])
     if not result.ok or "undefined callback" in result.output:  # only a warning, but the server would call it
         said = result.output.strip()[:800]
         raise Refusal(f"the delayed-message exchange does not compile: {said}", str(sources), REMEDY)
     check = ["erl", "-noinput", "-pa", str(unfinished / "ebin"), "-s", "plugin_check", "main"]
-    result = run([*with_server, *check, "-extra", *parts_off], limit=COMPILE_LIMIT_SECONDS)
+    result = _finish(run, [*with_server, *check, "-extra", *parts_off])
     if not result.ok:
         misfits = " ".join(result.output.split())[:800]
         remedy = f"turn an optional part off in broker.plugin_parts; or {REMEDY}"
@@ -59,6 +59,14 @@ def build(sources: Path, root: Path, run: Runner, parts_off: Sequence[str] = ())
     shutil.rmtree(place, ignore_errors=True)
     unfinished.rename(place)
     return place
+
+
+def _finish(run: Runner, command: Sequence[str]) -> Result:
+    """A slow instance says nothing about the plugin, so the boot is retried."""
+    result = run(command, limit=COMPILE_LIMIT_SECONDS)
+    if result.code is None:
+        raise NotYet(f"compiling the plugin took over {COMPILE_LIMIT_SECONDS:.0f} s: check the instance's CPU")
+    return result
 
 
 def _application(template: Path, modules: Sequence[Path]) -> str:

@@ -8,7 +8,7 @@ import pytest
 from rabbitmq_ec2.cluster.artifacts.fetch import ATTEMPTS
 from rabbitmq_ec2.cluster.commands import Result
 from rabbitmq_ec2.cluster.configuration import Artifact, Cluster
-from rabbitmq_ec2.cluster.errors import Refusal
+from rabbitmq_ec2.cluster.errors import NotYet, Refusal
 from rabbitmq_ec2.node.packages import compile_plugin
 from rabbitmq_ec2.node.steps.attempt import Attempt
 from rabbitmq_ec2.node.steps.install import install
@@ -134,6 +134,17 @@ def test_a_server_for_which_it_does_not_compile_stops_the_boot_with_the_compiler
         install(debian)
     assert "versions.rabbitmq" in refused.value.remedy
     assert not (world.paths.plugins / compile_plugin.NAME).exists()
+
+
+@pytest.mark.parametrize("program", ["erlc", "erl"])
+def test_a_slow_compiler_does_not_end_the_boot_for_good(world, debian, program):
+    world.programs.react("env", reaction=lambda command: Result(None if program in command else 0, ""))
+    with pytest.raises(NotYet, match="compiling the plugin took over"):
+        install(debian)
+
+    world.programs.on("env")
+    install(debian)
+    assert debian.has_plugin
 
 
 def test_its_list_of_modules_is_complete(world: World, debian: Attempt) -> None:
