@@ -7,6 +7,8 @@
 -define(FREE, 2).
 %% A key of the process dictionary, because RabbitMQ's declaration takes no options.
 -define(RESTORED, {?MODULE, restored}).
+%% Milliseconds, as for RabbitMQ's own operations on the metadata store.
+-define(CATCH_UP, 30000).
 
 %% The caller has authorized the declaration. A publish may also declare a delay queue, which is internal.
 declare(Declare, Asked, Node) ->
@@ -51,8 +53,20 @@ create(Declare, Q, Node) ->
              end,
     case quorum_names:is_taken(Result) of
         true -> for_import(Result);
-        false -> Result
+        false -> once_known(Result)
     end.
+
+%% A classic queue on another node stores its record from there. Until this node has that too, a publish to the queue
+%% would be confirmed as unroutable, and a consumer refused.
+once_known({Outcome, Q} = Result) when Outcome =:= new; Outcome =:= existing ->
+    QName = amqqueue:get_name(Q),
+    case rabbit_amqqueue:exists(QName) orelse plugin_metadata:catch_up(?CATCH_UP) =:= ok of
+        true -> Result;
+        false -> {protocol_error, internal_error, "~ts was declared, but this node's metadata store is behind: declare it again",
+                  [rabbit_misc:rs(QName)]}
+    end;
+once_known(Result) ->
+    Result.
 
 %% An import of definitions, which runs in a worker pool, ignores a refusal unless it is raised.
 for_import({protocol_error, precondition_failed, Format, Args} = Refusal) ->
