@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import tempfile
+import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Callable
@@ -30,6 +31,9 @@ class Result:
 
 
 Runner = Callable[..., Result]
+
+SHOWN_CHARACTERS = 160
+"""Of a failed command. An Erlang script would otherwise crowd the cause out of `status`."""
 
 
 def run(arguments: Sequence[str], *, limit: float) -> Result:
@@ -66,5 +70,6 @@ def must(runner: Runner, arguments: Sequence[str], *, limit: float) -> str:
     result = runner(arguments, limit=limit)
     if not result.ok:
         outcome = "abandoned" if result.code is None else f"exit code {result.code}"
-        raise NotYet(f"`{' '.join(arguments)}`: {outcome}: {result.output[-400:]}")
+        command = textwrap.shorten(" ".join(arguments), SHOWN_CHARACTERS, placeholder=" ...")
+        raise NotYet(f"`{command}`: {outcome}: {result.output[-400:]}")
     return result.output

@@ -64,6 +64,15 @@ def test_must_says_which_program_failed_and_with_what(programs: Programs) -> Non
         commands.must(programs, ["umount", "/mnt/rabbitmq"], limit=5)
 
 
+def test_a_long_script_leaves_room_for_the_cause(programs):
+    programs.on("rabbitmqctl", code=None, output="timed out after 5 s")
+    with pytest.raises(NotYet) as failure:
+        commands.must(programs, ["rabbitmqctl", "eval", "\n" + "Step = fun(X) -> X end,\n" * 100], limit=5)
+
+    [line] = str(failure.value).splitlines()
+    assert line[:250].endswith("...`: abandoned: timed out after 5 s")
+
+
 # -- files -------------------------------------------------------------------------------------------------------------
 
 
