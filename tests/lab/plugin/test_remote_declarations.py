@@ -8,10 +8,19 @@ from tests.lab.support.brokers import broker_image, plain_brokers
 pytestmark = pytest.mark.lab
 
 LAG = """
-Store = whereis(rabbitmq_metadata),
-sys:suspend(Store),
-{ok, _} = timer:apply_after(3000, sys, resume, [Store]).
+Supervisors = [Pid || Node <- nodes(), {ok, Pid} <- [rabbit_amqqueue_sup_sup:find_for_vhost(<<"/">>, Node)]],
+[ok, ok] = [sys:suspend(Pid) || Pid <- Supervisors],
+IsAsked = fun(Pid) -> erpc:call(node(Pid), erlang, process_info, [Pid, messages]) =/= {messages, []} end,
+Await = fun Await() -> lists:any(IsAsked, Supervisors) orelse begin timer:sleep(10), Await() end end,
+spawn(fun() ->
+    Await(),
+    sys:suspend(rabbitmq_metadata),
+    [sys:resume(Pid) || Pid <- Supervisors],
+    timer:sleep(3000),
+    sys:resume(rabbitmq_metadata)
+end).
 """
+"""Stops this node's metadata store for 3 s once a peer is asked to start a queue. The choice of that peer needs it."""
 
 
 def classic(locator):
