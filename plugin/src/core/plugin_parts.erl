@@ -61,7 +61,7 @@ part_of("dead_letters_" ++ _) -> backup;
 part_of("inspect_" ++ _) -> backup;
 part_of("message_backup" ++ _) -> backup;
 part_of(Name) when Name =:= "quorum_failover"; Name =:= "quorum_recovery"; Name =:= "quorum_repair";
-                   Name =:= "quorum_votes" -> failover;
+                   Name =:= "quorum_votes"; Name =:= "quorum_candidates" -> failover;
 part_of(_) -> delayed_exchange.
 
 %% Logs a problem that crashes nothing, and shows it in the status. Rate-limited: it may occur many times a second.

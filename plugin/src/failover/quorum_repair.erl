@@ -14,6 +14,8 @@
 -define(CHECKS, 8).
 %% The checks at which a stopped replica is started. After the last they count anew, so no pause exceeds 2 minutes.
 -define(RESTARTS, [3, 6, 12, 24]).
+%% With more candidates, none is stopped: restarting them all would load the node more than their elections (quorum_candidates).
+-define(MOST_CANDIDATES, 100).
 %% Milliseconds for a call.
 -define(TIMEOUT, 5000).
 
@@ -36,7 +38,8 @@ handle_info(timeout, Failed) ->
 handle_info(_, Failed) -> {noreply, Failed, ?EVERY}.
 
 check_all(Failed) ->
-    Counts = [{Key, check(Queue, Replica, maps:get(Key, Failed, 0) + 1)}
+    IsStorm = length([Key || {_, _, candidate} = Key := _ <- Failed]) > ?MOST_CANDIDATES,
+    Counts = [{Key, check(Queue, Replica, maps:get(Key, Failed, 0) + 1, IsStorm)}
               || plugin_parts:runs(?MODULE), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
                  {Name, _} <- [amqqueue:get_pid(Queue)], Replica <- [replica(Name)],
                  Replica =:= stopped orelse Replica =:= candidate orelse is_blank(Replica),
@@ -44,14 +47,14 @@ check_all(Failed) ->
                  Key <- [{Name, id(Queue), is_blank(Replica) orelse Replica}]],
     maps:from_list(Counts).
 
-check(Queue, stopped, Count) ->
+check(Queue, stopped, Count, _) ->
     lists:member(Count, ?RESTARTS) andalso spawn(fun() -> try restart(Queue) catch _:_ -> ok end end),
     Count rem lists:last(?RESTARTS);
-check(Queue, candidate, Count) ->
-    Count > 1 andalso spawn(fun() -> try withdraw(Queue) catch _:_ -> ok end end),
+check(Queue, candidate, Count, IsStorm) ->
+    Count > 1 andalso not IsStorm andalso spawn(fun() -> try withdraw(Queue) catch _:_ -> ok end end),
     Count;
-check(_, _, Count) when Count < ?CHECKS -> Count;
-check(Queue, _, Count) ->
+check(_, _, Count, _) when Count < ?CHECKS -> Count;
+check(Queue, _, Count, _) ->
     try repair(Queue, abandoned) catch _:_ -> ok end,  % such as an unreachable peer: the next check retries
     Count.
 

@@ -1,0 +1,41 @@
+%% Makes a candidate whose elections keep failing wait longer before each new term.
+%%
+%% Ra repeats an election after at most 4 s, and every term costs each voter a write to one file that all replicas share.
+%% When thousands of queues stand at once, the votes take longer than that, and the voters' backlog only grows.
+%% Raft is safe with any timeout.
+-module(quorum_candidates).
+-export([handle_candidate/3]).
+
+%% The terms that pass at Ra's pace, because a split vote needs another at once.
+-define(QUICK, 2).
+%% Milliseconds that the next term lasts at least. They double with each further one, up to the second figure, which a queue
+%% can wait in vain when its peers return.
+-define(FIRST, 4000).
+-define(LONGEST, 16000).
+
+%% The replica's dictionary has the term that it last started here, and the number of those before it that failed in a row.
+-record(round, {term :: non_neg_integer(), failed :: pos_integer(), since :: integer()}).
+
+%% Ra sets its timer again after a timeout that changes nothing.
+-spec handle_candidate(fun(), term(), map()) -> tuple().
+handle_candidate(Handle, election_timeout, #{current_term := Term} = Server) ->
+    {Failed, Lasted} = case get(?MODULE) of
+                           #round{term = Term, failed = Count, since = Since} -> {Count, now_ms() - Since};
+                           _ -> {0, 0}
+                       end,
+
+    case Lasted < least(Failed) andalso plugin_parts:runs(?MODULE) of
+        true ->
+            {candidate, Server, []};
+        false ->
+            Result = Handle(election_timeout, Server),
+            put(?MODULE, #round{term = Term + 1, failed = Failed + 1, since = now_ms()}),
+            Result
+    end;
+handle_candidate(Handle, Event, Server) ->
+    Handle(Event, Server).
+
+least(Failed) when Failed < ?QUICK -> 0;
+least(Failed) -> min(?LONGEST, ?FIRST bsl min(Failed - ?QUICK, 8)).
+
+now_ms() -> erlang:monotonic_time(millisecond).
