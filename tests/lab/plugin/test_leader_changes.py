@@ -1,6 +1,7 @@
 """Leader transfer, early elections and concurrent recovery, on three plain brokers."""
 
 from collections import Counter
+from contextlib import contextmanager
 from operator import itemgetter
 
 import pytest
@@ -164,34 +165,64 @@ SLOW_VOTES = """
 spawn(fun() ->
     register(slow_votes, self()),
     (fun Loop() ->
-        sys:suspend(ra_log_meta), timer:sleep(2200), sys:resume(ra_log_meta),
+        sys:suspend(ra_log_meta), timer:sleep(%d), sys:resume(ra_log_meta),
         receive stop -> ok after 0 -> Loop() end
     end)()
 end).
 """
-"""Each vote takes two writes, which together outlast the longest election timeout."""
+"""Each vote takes two writes of so many milliseconds."""
 
 
-def test_a_candidate_that_outruns_its_voters_gives_way_and_returns(brokers):
-    def states():
-        return [member["Raft State"] for member in brokers.api("GET", "queues/quorum/%2F/outrun/status")]
-
+@contextmanager
+def outrun_voters(brokers, queue, milliseconds):
+    """The third broker stands for a new queue, whose other replicas vote slowly."""
     with brokers.channel(1) as channel:
-        channel.queue_declare("outrun", durable=True, arguments={"x-queue-leader-locator": "client-local"})
+        channel.queue_declare(queue, durable=True, arguments={"x-queue-leader-locator": "client-local"})
     for number in (1, 2):
-        brokers.evaluate(SLOW_VOTES, number)
+        brokers.evaluate(SLOW_VOTES % milliseconds, number)
+
     try:
-        brokers.evaluate("ok = ra:transfer_leadership({'%2F_outrun', node()}, {'%2F_outrun', b3@localhost}).")
-        eventually(lambda: "noproc" in states(), 40)
-        # Whether it returns in time to decide an election among voters this slow depends on Ra's random timeouts.
-        brokers.evaluate("sys:suspend(quorum_repair).", 3)
-        assert brokers.evaluate("whereis('%2F_outrun').", 3) == "undefined"
-        eventually(lambda: {"candidate", "leader"} & set(states()), 120)
+        brokers.evaluate(f"ok = ra:transfer_leadership({{'%2F_{queue}', node()}}, {{'%2F_{queue}', b3@localhost}}).")
+        eventually(lambda: "candidate" in states(brokers, queue))
+        yield
     finally:
         for number in (1, 2):
             brokers.evaluate("slow_votes ! stop.", number)
+        for number in (1, 2):
+            eventually(lambda number=number: brokers.evaluate("whereis(slow_votes).", number) == "undefined")
+
+
+def states(brokers, queue):
+    return sorted(member["Raft State"] for member in brokers.api("GET", f"queues/quorum/%2F/{queue}/status"))
+
+
+@contextmanager
+def without_repairs(brokers):
+    brokers.evaluate("sys:suspend(quorum_repair).", 3)
+    try:
+        yield
+    finally:
         brokers.evaluate("sys:resume(quorum_repair).", 3)
-    eventually(lambda: sorted(states()) == ["follower", "follower", "leader"], 120)
+
+
+def test_a_candidate_waits_for_votes_that_take_longer_than_its_timeout(brokers):
+    is_leader = "maps:get(state, ra:key_metrics({'%2F_patient', node()})) =:= leader."
+
+    with without_repairs(brokers), outrun_voters(brokers, "patient", 2200):
+        eventually(lambda: brokers.evaluate(is_leader, 3) == "true", 90)
+
+    brokers.api("DELETE", "queues/%2F/patient")
+
+
+def test_a_candidate_that_outruns_its_voters_gives_way_and_returns(brokers):
+    with outrun_voters(brokers, "outrun", 4000):
+        eventually(lambda: "noproc" in states(brokers, "outrun"), 40)
+
+    with without_repairs(brokers):
+        assert brokers.evaluate("whereis('%2F_outrun').", 3) == "undefined"
+        eventually(lambda: "leader" in states(brokers, "outrun"), 120)
+
+    eventually(lambda: states(brokers, "outrun") == ["follower", "follower", "leader"], 120)
     brokers.api("DELETE", "queues/%2F/outrun")
 
 
