@@ -1,6 +1,6 @@
 %% Makes a declaration on any protocol fit the cluster's defaults: its default queue type, and its limits.
 -module(safeguard_declarations).
--export([declare/3, restore/2, check_vhost_queue_limit/2, would_exceed_queue_limit/3]).
+-export([declare/3, restore/2, once_gone/2, check_vhost_queue_limit/2, would_exceed_queue_limit/3]).
 
 %% Exclusive queues of one connection that do not count toward `max-queues`, because `max-connections` bounds them.
 %% A clean MQTT session has one for each QoS. FREE_QUEUES in rabbitmq_ec2/cluster/limits.py is the same.
@@ -57,15 +57,26 @@ create(Declare, Q, Node) ->
     end.
 
 %% A classic queue on another node stores its record from there. Until this node has that too, a publish to the queue
-%% would be confirmed as unroutable, and a consumer refused.
+%% would be confirmed as unroutable, and a consumer refused. `amq.rabbitmq.reply-to` never has a record.
 once_known({Outcome, Q} = Result) when Outcome =:= new; Outcome =:= existing ->
     QName = amqqueue:get_name(Q),
-    case rabbit_amqqueue:exists(QName) orelse plugin_metadata:catch_up(?CATCH_UP) =:= ok of
+    case not amqqueue:is_classic(Q) orelse rabbit_amqqueue:exists(QName) orelse plugin_metadata:catch_up(?CATCH_UP) =:= ok of
         true -> Result;
         false -> {protocol_error, internal_error, "~ts was declared, but this node's metadata store is behind: declare it again",
                   [rabbit_misc:rs(QName)]}
     end;
 once_known(Result) ->
+    Result.
+
+%% It deletes its record from there too. Until this node has seen that, a declaration with other arguments would be
+%% refused, and one with `nowait` or from an import skipped. The queue is deleted even if the wait fails.
+-spec once_gone(term(), Result) -> Result.
+once_gone(Name, Result) ->
+    _ = maybe
+            {resource, _, queue, _} ?= Name,
+            {ok, Q} ?= rabbit_amqqueue:lookup(Name),
+            amqqueue:is_classic(Q) andalso plugin_metadata:catch_up(?CATCH_UP)
+        end,
     Result.
 
 %% An import of definitions, which runs in a worker pool, ignores a refusal unless it is raised.

@@ -29,10 +29,10 @@ delete_with(Delete, {resource, _, queue, _} = QName, Connection, false, false, U
               "a slow consumer has yet to read messages of ~ts; delete it later, or close that consumer's connection",
               [rabbit_misc:rs(QName)]);
         false ->
-            Delete(QName, Connection, false, false, User, ChecksOwner)
+            safeguard_declarations:once_gone(QName, Delete(QName, Connection, false, false, User, ChecksOwner))
     end;
 delete_with(Delete, Queue, Connection, IfUnused, IfEmpty, User, ChecksOwner) ->
-    Delete(Queue, Connection, IfUnused, IfEmpty, User, ChecksOwner).
+    safeguard_declarations:once_gone(Queue, Delete(Queue, Connection, IfUnused, IfEmpty, User, ChecksOwner)).
 
 %% For a channel that is about to delete a queue, and could not answer its own request.
 -spec hand_over_own(binary(), Channel) -> Channel.

@@ -22,22 +22,61 @@ end).
 """
 """Stops this node's metadata store for 3 s once a peer is asked to start a queue. The choice of that peer needs it."""
 
+PAUSE = "sys:suspend(rabbitmq_metadata), spawn(fun() -> timer:sleep(3000), sys:resume(rabbitmq_metadata) end)."
+
 
 def classic(locator):
     return {"x-queue-type": "classic", "x-queue-leader-locator": locator}
 
 
-def test_a_node_whose_metadata_lags_routes_to_the_queue_that_it_has_declared(tmp_path):
-    with plain_brokers(broker_image(), tmp_path, 3, cluster=118) as brokers:
-        leader = brokers.evaluate("element(2, ra_leaderboard:lookup_leader(rabbitmq_metadata)).")
-        follower = next(node for node in (1, 2, 3) if f"b{node}@" not in leader)
+@pytest.fixture(scope="module")
+def brokers(tmp_path_factory):
+    with plain_brokers(broker_image(), tmp_path_factory.mktemp("brokers"), 3, cluster=118) as running:
+        yield running
 
-        with brokers.channel(follower) as channel:
-            channel.queue_declare("here", durable=True, arguments=classic("client-local"))
 
-            brokers.evaluate(LAG, follower)
-            channel.queue_declare("elsewhere", durable=True, arguments=classic("balanced"))
-            channel.basic_publish("", "elsewhere", b"first", mandatory=True)
+@pytest.fixture
+def leader(brokers):
+    name = brokers.evaluate("element(2, ra_leaderboard:lookup_leader(rabbitmq_metadata)).")
+    return next(node for node in (1, 2, 3) if f"b{node}@" in name)
 
-            assert depth(channel, "elsewhere") == 1
-            assert brokers.api("GET", "queues/%2F/elsewhere")["node"] != f"b{follower}@localhost"
+
+@pytest.fixture
+def follower(leader):
+    return leader % 3 + 1
+
+
+def test_a_node_whose_metadata_lags_routes_to_the_queue_that_it_has_declared(brokers, follower):
+    with brokers.channel(follower) as channel:
+        channel.queue_declare("here", durable=True, arguments=classic("client-local"))
+
+        brokers.evaluate(LAG, follower)
+        channel.queue_declare("elsewhere", durable=True, arguments=classic("balanced"))
+        channel.basic_publish("", "elsewhere", b"first", mandatory=True)
+
+        assert depth(channel, "elsewhere") == 1
+        assert brokers.api("GET", "queues/%2F/elsewhere")["node"] != f"b{follower}@localhost"
+
+
+def test_a_node_whose_metadata_lags_declares_the_queue_that_it_has_deleted(brokers, leader, follower):
+    with brokers.channel(leader) as channel:
+        channel.queue_declare("again", durable=True, arguments=classic("client-local"))
+    brokers.evaluate("ok = plugin_metadata:catch_up(5000).", follower)
+
+    with brokers.channel(follower) as channel:
+        brokers.evaluate(PAUSE, follower)
+        channel.queue_delete("again")
+        channel.queue_declare("again", durable=True, arguments=classic("client-local") | {"x-max-length": 5})
+        channel.basic_publish("", "again", b"first", mandatory=True)
+
+        assert depth(channel, "again") == 1
+        channel.queue_delete("again")
+
+
+def test_declaring_direct_reply_to_needs_no_metadata_store(brokers, follower):
+    with brokers.channel(follower) as channel:
+        brokers.evaluate("sys:suspend(rabbitmq_metadata).", follower)
+        try:
+            assert channel.queue_declare("amq.rabbitmq.reply-to").method.consumer_count == 1
+        finally:
+            brokers.evaluate("sys:resume(rabbitmq_metadata).", follower)
