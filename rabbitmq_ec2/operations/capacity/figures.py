@@ -34,6 +34,8 @@ class Figures(BaseModel):
     """Published a second, on average."""
     peak_messages: Amount | None = None
     """The same in the busiest minutes."""
+    overall_messages: Amount | None = None
+    """The same over a whole load test, which also waits for delayed messages or drains a backlog."""
     message_bytes: Size | None = None
     """Mean size of a payload."""
     batch_size: Annotated[float, Field(ge=1, le=1e6)] | None = None
@@ -124,6 +126,9 @@ def read_load_test(file: Path) -> dict[str, Any]:
             ExitCode.BAD_INPUT,
         )
     match found:
+        case {"seconds": int() | float() as seconds, "account": {"confirmed": int() as confirmed}} if seconds > 0:
+            known["overall_messages"] = confirmed / seconds
+    match found:
         case {"options": {"protocol": "stream"}}:
             return known | {"uses_streams": True}
     return known
@@ -142,9 +147,13 @@ def with_tested_cores(test: Figures, wanted: Figures) -> Figures:
     """`wanted`, with a load test's CPU if that shows the estimate to be too high, as it is for streams.
 
     More or larger messages cost at most that many times as much. Fewer may cost the same, because they batch less.
+    The test's CPU is a minute's mean, and it may have published for only a part of that minute.
     """
-    peak, tested = max(wanted.messages or 0, wanted.peak_messages or 0), test.peak_messages or test.messages
+    peak = max(wanted.messages or 0, wanted.peak_messages or 0)
+    tested = test.overall_messages or test.peak_messages or test.messages
     if wanted.peak_cores is not None or not (test.peak_cores and tested):
+        return wanted
+    if 2 * tested < (test.messages or 0):  # it mostly waited, so CloudWatch's whole minutes may have missed its load
         return wanted
 
     larger = _ratio(wanted.message_bytes, test.message_bytes) or 1

@@ -80,6 +80,16 @@ def test_a_stream_test_sizes_the_instances_at_another_rate_too(tmp_path, options
     assert json.loads(done.stdout)["load"]["peak_cores"] == pytest.approx(cores)
 
 
+@pytest.mark.parametrize(("seconds", "cores"), [(15, 0.75), (60, 16_000 * CORE_SECONDS)])
+def test_a_tests_waiting_does_not_make_messages_look_cheap(tmp_path, seconds, cores):
+    report = tmp_path / "report.json"
+    figures = {"messages": 8000, "peak_messages": 8000, "peak_cores": 0.3}
+    report.write_text(json.dumps(figures | {"seconds": seconds, "account": {"confirmed": 96_000}}))
+
+    done = CliRunner().invoke(app, ["capacity", "--load-test", str(report), "--json", "--messages", "16000"])
+    assert json.loads(done.stdout)["load"]["peak_cores"] == pytest.approx(cores)
+
+
 @pytest.mark.parametrize(
     ("protocol", "expected"),
     [
