@@ -80,7 +80,8 @@ class DelayedPlugin:
         """Put the plugin where RabbitMQ looks: built, or the file under its own name, from which RabbitMQ reads the
         version. The server must be installed by now."""
         if self._wanted is None:
-            compile_plugin.build(found, self._host.paths.root, self._host.run, self._host.cluster.plugin_parts_off)
+            with self._host.launch_hook.kept_waiting():
+                compile_plugin.build(found, self._host.paths.root, self._host.run, self._host.cluster.plugin_parts_off)
         else:
             write(self._plugins / found.name, found.read_bytes())
 

@@ -1,5 +1,6 @@
 """The delayed-message exchange: the project's own is compiled, the archived plugin's file is looked for."""
 
+import threading
 from dataclasses import replace
 from pathlib import Path
 
@@ -9,6 +10,7 @@ from rabbitmq_ec2.cluster.artifacts.fetch import ATTEMPTS
 from rabbitmq_ec2.cluster.commands import Result
 from rabbitmq_ec2.cluster.configuration import Artifact, Cluster
 from rabbitmq_ec2.cluster.errors import NotYet, Refusal
+from rabbitmq_ec2.node.machine import lifecycle_hooks
 from rabbitmq_ec2.node.packages import compile_plugin
 from rabbitmq_ec2.node.steps.attempt import Attempt
 from rabbitmq_ec2.node.steps.install import install
@@ -143,6 +145,16 @@ def test_a_slow_compiler_does_not_end_the_boot_for_good(world, debian, program):
         install(debian)
 
     world.programs.on("env")
+    install(debian)
+    assert debian.has_plugin
+
+
+def test_the_launch_hook_gets_heartbeats_while_the_plugin_compiles(world, debian, monkeypatch):
+    beaten = threading.Event()
+    monkeypatch.setattr(debian.host.launch_hook, "heartbeat", beaten.set)
+    monkeypatch.setattr(lifecycle_hooks, "HEARTBEAT_EVERY_SECONDS", 0.03)
+    world.programs.react("env", reaction=lambda _: Result(0 if beaten.wait(5) else None, ""))
+
     install(debian)
     assert debian.has_plugin
 
