@@ -73,7 +73,7 @@ once_known(Result) ->
 -spec once_gone(term(), Result) -> Result.
 once_gone(Name, Result) ->
     _ = maybe
-            {resource, _, queue, _} ?= Name,
+            {{resource, _, queue, _}, {ok, _}} ?= {Name, Result},
             {ok, Q} ?= rabbit_amqqueue:lookup(Name),
             amqqueue:is_classic(Q) andalso plugin_metadata:catch_up(?CATCH_UP)
         end,

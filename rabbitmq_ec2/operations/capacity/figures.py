@@ -147,11 +147,12 @@ def with_tested_cores(test: Figures, wanted: Figures) -> Figures:
     """`wanted`, with a load test's CPU if that shows the estimate to be too high, as it is for streams.
 
     More or larger messages cost at most that many times as much. Fewer may cost the same, because they batch less.
+    The test says nothing about a batch size that is given.
     The test's CPU is a minute's mean, and it may have published for only a part of that minute.
     """
     peak = max(wanted.messages or 0, wanted.peak_messages or 0)
     tested = test.overall_messages or test.peak_messages or test.messages
-    if wanted.peak_cores is not None or not (test.peak_cores and tested):
+    if wanted.peak_cores is not None or wanted.batch_size or not (test.peak_cores and tested):
         return wanted
     if 2 * tested < (test.messages or 0):  # it mostly waited, so CloudWatch's whole minutes may have missed its load
         return wanted

@@ -68,6 +68,7 @@ def test_a_rate_given_by_hand_makes_the_tests_processors_void(tmp_path: Path) ->
         ("--messages 100000 --message-bytes 400", 4),
         ("--messages 50000 --message-bytes 10", 1),
         ("--messages 1000", 1000 * CORE_SECONDS),
+        ("--messages 100000 --batch-size 1", 100_000 * CORE_SECONDS),
     ],
 )
 def test_a_stream_test_sizes_the_instances_at_another_rate_too(tmp_path, options, cores):
