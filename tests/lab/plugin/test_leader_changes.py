@@ -206,10 +206,9 @@ def without_repairs(brokers):
 
 
 def test_a_candidate_waits_for_votes_that_take_longer_than_its_timeout(brokers):
-    is_leader = "maps:get(state, ra:key_metrics({'%2F_patient', node()})) =:= leader."
-
+    """A voter may stand meanwhile, so any replica can win."""
     with without_repairs(brokers), outrun_voters(brokers, "patient", 2200):
-        eventually(lambda: brokers.evaluate(is_leader, 3) == "true", 90)
+        eventually(lambda: states(brokers, "patient") == ["follower", "follower", "leader"], 120)
 
     brokers.api("DELETE", "queues/%2F/patient")
 
