@@ -14,8 +14,6 @@
 -define(CHECKS, 8).
 %% The checks at which a stopped replica is started. After the last they count anew, so no pause exceeds 2 minutes.
 -define(RESTARTS, [3, 6, 12, 24]).
-%% With more candidates, none is stopped: restarting them all would load the node more than their elections (quorum_candidates).
--define(MOST_CANDIDATES, 100).
 %% Milliseconds for a call.
 -define(TIMEOUT, 5000).
 
@@ -38,23 +36,23 @@ handle_info(timeout, Failed) ->
 handle_info(_, Failed) -> {noreply, Failed, ?EVERY}.
 
 check_all(Failed) ->
-    IsStorm = length([Key || {_, _, candidate} = Key := _ <- Failed]) > ?MOST_CANDIDATES,
-    Counts = [{Key, check(Queue, Replica, maps:get(Key, Failed, 0) + 1, IsStorm)}
+    Counts = [{Key, check(Queue, Replica, maps:get(Key, Failed, 0) + 1)}
               || plugin_parts:runs(?MODULE), Queue <- rabbit_amqqueue:list_local_quorum_queues(),
                  {Name, _} <- [amqqueue:get_pid(Queue)], Replica <- [replica(Name)],
                  Replica =:= stopped orelse Replica =:= candidate orelse is_blank(Replica),
                  not quorum_names:is_shared(amqqueue:get_name(Queue)),
                  Key <- [{Name, id(Queue), is_blank(Replica) orelse Replica}]],
+    quorum_candidates:note(length([Key || {{_, _, candidate} = Key, _} <- Counts])),
     maps:from_list(Counts).
 
-check(Queue, stopped, Count, _) ->
+check(Queue, stopped, Count) ->
     lists:member(Count, ?RESTARTS) andalso spawn(fun() -> try restart(Queue) catch _:_ -> ok end end),
     Count rem lists:last(?RESTARTS);
-check(Queue, candidate, Count, IsStorm) ->
-    Count > 1 andalso not IsStorm andalso spawn(fun() -> try withdraw(Queue) catch _:_ -> ok end end),
+check(Queue, candidate, Count) ->
+    Count > 1 andalso not quorum_candidates:is_storm() andalso spawn(fun() -> try withdraw(Queue) catch _:_ -> ok end end),
     Count;
-check(_, _, Count, _) when Count < ?CHECKS -> Count;
-check(Queue, _, Count, _) ->
+check(_, _, Count) when Count < ?CHECKS -> Count;
+check(Queue, _, Count) ->
     try repair(Queue, abandoned) catch _:_ -> ok end,  % such as an unreachable peer: the next check retries
     Count.
 
@@ -70,6 +68,7 @@ restart(Queue) ->
 
 %% A candidate on a quiet node, such as one that has just returned, starts new terms faster than busy voters can store
 %% their votes, and their backlog only grows. Without it they elect one of themselves. It is then started like any other.
+%% In a storm, so many restarts would load the node more than the elections do.
 withdraw(Queue) ->
     {Name, _} = amqqueue:get_pid(Queue),
     Others = [erpc:call(Node, ?MODULE, replica, [Name], ?TIMEOUT) || Node <- rabbit_queue_type:get_nodes(Queue) -- [node()]],

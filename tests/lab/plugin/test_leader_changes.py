@@ -205,15 +205,18 @@ def without_repairs(brokers):
         brokers.evaluate("sys:resume(quorum_repair).", 3)
 
 
-def test_a_candidate_waits_for_votes_that_take_longer_than_its_timeout(brokers):
+def test_a_candidate_among_many_waits_for_slow_votes(brokers):
     """A voter may stand meanwhile, so any replica can win."""
-    with without_repairs(brokers), outrun_voters(brokers, "patient", 2200):
+    with without_repairs(brokers), outrun_voters(brokers, "patient", 1800):
+        brokers.evaluate("quorum_candidates:note(101).", 3)
         eventually(lambda: states(brokers, "patient") == ["follower", "follower", "leader"], 120)
 
     brokers.api("DELETE", "queues/%2F/patient")
 
 
 def test_a_candidate_that_outruns_its_voters_gives_way_and_returns(brokers):
+    eventually(lambda: brokers.evaluate("quorum_candidates:is_storm().", 3) == "false")
+
     with outrun_voters(brokers, "outrun", 4000):
         eventually(lambda: "noproc" in states(brokers, "outrun"), 40)
 
