@@ -49,7 +49,7 @@ LOCKED_BUFFERS = """length([Port || Port <- erlang:ports(), erlang:port_info(Por
 
 @pytest.fixture(scope="module")
 def team(tmp_path_factory):
-    with broker_with_all_protocols(tmp_path_factory.mktemp("broker"), cluster=28) as broker:
+    with broker_with_all_protocols(tmp_path_factory.mktemp("broker"), cluster=119) as broker:
         yield Team(broker, "shop")
 
 
