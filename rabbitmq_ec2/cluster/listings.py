@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from rabbitmq_ec2.cluster.bert import Escaped
-from rabbitmq_ec2.cluster.broker import Broker, quoted
+from rabbitmq_ec2.cluster.broker import Broker, quoted, without_probe
 from rabbitmq_ec2.cluster.errors import ServerError
 
 Item = dict[str, Any]
@@ -28,10 +28,38 @@ TILDE = "it has both arguments and a ~ in its key"
 USERS_API = "message-backup-users"
 """An endpoint of the plugin since release 0.14 (plugin/src/backup/message_backup_api.erl)."""
 
+ALL_OBJECTS_API = "all-objects"
+"""Likewise (plugin/src/inspect/inspect_objects_api.erl). It lists `_ALL_OBJECTS`."""
+
+_ALL_OBJECTS = ("vhosts", "queues", "bindings")
 _SECTIONS = ("vhosts", "permissions", "topic_permissions", "parameters", "global_parameters", "policies")
 _RESOURCE = "disable_stats=true&columns=vhost,name,type,durable,auto_delete,internal,exclusive,arguments"
 _ENCODED = "Not UTF-8, base64 is: "
 _SINGULAR = {"policies": "policy", "operator-policies": "operator policy"}
+
+
+def quickest(path: str) -> str:
+    """The path that `across_vhosts` asks first."""
+    return f"{ALL_OBJECTS_API}/{path}" if path.partition("?")[0] in _ALL_OBJECTS else path
+
+
+def across_vhosts(broker: Broker, path: str) -> list[Item]:
+    """A whole collection, with at least what was declared of each object. Needs an administrator.
+
+    RabbitMQ's own listings repeat much work for each virtual host, and with a hundred of those can outlast a request.
+    """
+    if quickest(path) != path and (found := broker.list_if_offered(quickest(path))) is not None:
+        return list(without_probe(path.partition("?")[0], found))
+    return list(broker.get(path, list))
+
+
+def declared_bindings(broker: Broker, sources: Collection[Exchange] | None = None) -> tuple[list[Item], list[Exchange]]:
+    """As `bindings`, but quicker, and without those of the default exchange. Needs an administrator."""
+    try:
+        found, unlisted = across_vhosts(broker, "bindings"), list[Exchange]()
+    except ServerError:
+        found, unlisted = bindings(broker, sources)
+    return [one for one in found if one["source"]], unlisted
 
 
 def bindings(broker: Broker, sources: Collection[Exchange] | None = None) -> tuple[list[Item], list[Exchange]]:

@@ -12,6 +12,7 @@ features() ->
      {[inspect_activity, inspect_activity_api, inspect_churn], "status --teams and status --vhost get no answer from this node."},
      {[inspect_messages_api, inspect_index, inspect_message, inspect_messages, inspect_replica, inspect_slots, inspect_state],
       "`rabbitmq-ec2 messages` cannot show or find messages, and delayed ones cannot be canceled."},
+     {[inspect_objects_api], "With many virtual hosts and queues, plans and deployments of teams are slower, and can time out."},
      {[migration_shovel_drain, migration_shovels],
       "A migration's shovel can compete with returning consumers, and repeat messages while it is refused."},
      {[migration_renewal], "A migration's source queue with x-expires can expire while no command runs."},

@@ -24,6 +24,7 @@ from rabbitmq_ec2.cluster.limits import (
     operator_policies,
     shields,
 )
+from rabbitmq_ec2.cluster.listings import across_vhosts
 from rabbitmq_ec2.node.reconcile.dead_letters import DeadLetters
 from rabbitmq_ec2.node.reconcile.policies import list_policies, missing_policies, set_policy
 from rabbitmq_ec2.node.reconcile.run import Run
@@ -39,7 +40,7 @@ class ReconcileLimits:
     def hold(self, run: Run) -> None:
         """Set what is missing. What cannot be set becomes a problem of `run`."""
         broker = run.broker
-        listed = broker.get("vhosts?columns=name,tags,description&disable_stats=true", list)
+        listed = across_vhosts(broker, "vhosts?columns=name,tags,description&disable_stats=true")
         tags = {item["name"]: item.get("tags") or [] for item in listed if "name" in item}
         copies = {item.get("name") for item in listed if str(item.get("description")).startswith(RESTORED_COPY)}
         vhosts = list(tags)

@@ -62,12 +62,11 @@ class Topology:
     def _read_bindings(self, run: Run, keys: set[Key]) -> set[Key]:
         """Returns those of `keys` whose state is known."""
         sources = {key: (key.vhost, json.loads(key.name)[0]) for key in keys}
-        listed, unlisted = listings.bindings(run.broker, set(sources.values()))
+        listed, unlisted = listings.declared_bindings(run.broker, set(sources.values()))
         for item in listed:
-            if item["source"]:
-                self._found[binding_key(item["vhost"], item)] = item
-                if item["destination_type"] == "queue":
-                    run.listed_routes.add((item["vhost"], item["source"], item["destination"]))
+            self._found[binding_key(item["vhost"], item)] = item
+            if item["destination_type"] == "queue":
+                run.listed_routes.add((item["vhost"], item["source"], item["destination"]))
         for exchange in unlisted:
             with run.attempt(vhost=exchange[0]):
                 raise Rejected(listings.unlisted_text(exchange))
@@ -133,7 +132,7 @@ def _wanted(declared: Declarations) -> Iterator[tuple[Key, Item]]:
 
 
 def _existing(broker: Broker, kind: str) -> Iterator[tuple[Key, Item]]:
-    for item in broker.get(kind + _QUERIES.get(kind, ""), list):
+    for item in listings.across_vhosts(broker, kind + _QUERIES.get(kind, "")):
         if kind == "vhosts":
             if "name" in item:  # missing while it is being deleted
                 yield Key(kind, item["name"]), item

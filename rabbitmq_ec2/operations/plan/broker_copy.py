@@ -6,7 +6,7 @@ from urllib.parse import unquote
 
 from rabbitmq_ec2.cluster.applied_objects import Key
 from rabbitmq_ec2.cluster.errors import Rejected
-from rabbitmq_ec2.cluster.listings import USERS_API, describe
+from rabbitmq_ec2.cluster.listings import ALL_OBJECTS_API, USERS_API, describe
 from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.operations.plan.objects import KINDS, Item, Objects, key_of
 from rabbitmq_ec2.operations.plan.validation import exchange_flaws, policy_flaws, queue_flaws
@@ -65,7 +65,7 @@ class BrokerCopy:
                 return Answer(200, {"name": ADMINISTRATOR})
             case "connections", _:
                 return Answer(200, [])  # none is closed here
-            case "global-parameters", _:
+            case _ if kind in ("global-parameters", ALL_OBJECTS_API):
                 return _NOT_FOUND
             case _, [] if kind in ("users", USERS_API):
                 return Answer(200, [user | self._login for user in self._listed("users")])

@@ -8,8 +8,9 @@ from rabbitmq_ec2.cluster.limits import DELAYED
 from rabbitmq_ec2.operations.plan.changes import changed_keys
 from rabbitmq_ec2.operations.plan.live import Live, Usage
 from rabbitmq_ec2.operations.plan.model import Effect, Loss
+from rabbitmq_ec2.operations.plan.objects import Item
 from rabbitmq_ec2.operations.plan.rehearsal import Outcome
-from rabbitmq_ec2.operations.plan.routing import ANYTHING, Destination, Routing, Traffic, destination_of
+from rabbitmq_ec2.operations.plan.routing import ANYTHING, Destination, Routing, Traffic, destination_of, routings
 from rabbitmq_ec2.operations.plan.wording import counted, value
 
 
@@ -25,10 +26,13 @@ def lost_routes(outcome: Outcome, live: Live | None) -> Iterator[Effect]:
     """A removed binding or alternate exchange counts unless the remaining ones send all its messages the same way."""
     vhosts = {key.vhost for kind in ("bindings", "policies") for key in changed_keys(outcome, kind)}
 
+    old, new = routings(outcome.before, vhosts), routings(outcome.after, vhosts)
+    removed = [one for key, one in sorted(outcome.before.items["bindings"].items()) if not outcome.after.get(key)]
+
     found = []
     for vhost in sorted(vhosts):
-        before, after = Routing(outcome.before, vhost), Routing(outcome.after, vhost)
-        routes = [*_removed_bindings(outcome, vhost, before), *_removed_alternates(before, after)]
+        before, after = old[vhost], new[vhost]
+        routes = [*_removed_bindings(removed, vhost, before), *_removed_alternates(before, after)]
         if lost := [route for route in routes if not _is_covered(route, before, after)]:
             found.append((vhost, before, after, lost))
     if live:
@@ -43,9 +47,9 @@ def lost_routes(outcome: Outcome, live: Live | None) -> Iterator[Effect]:
                 yield from _stranded(vhost, exchange, before, after, live)
 
 
-def _removed_bindings(outcome: Outcome, vhost: str, before: Routing) -> Iterator[_Route]:
-    for key, binding in sorted(outcome.before.items["bindings"].items()):
-        if key.vhost == vhost and not outcome.after.get(key):
+def _removed_bindings(removed: list[Item], vhost: str, before: Routing) -> Iterator[_Route]:
+    for binding in removed:
+        if binding["vhost"] == vhost:
             traffic = before.traffic_of(binding)
             if traffic.binding and binding["arguments"]:
                 what = f"messages that match {value(binding['arguments'])}"

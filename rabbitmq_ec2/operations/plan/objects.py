@@ -70,11 +70,10 @@ def key_of(kind: str, item: Item) -> Key:
 
 def read_objects(live: Live) -> Objects:
     """One request for each kind, whatever the number of teams. Raises Unreachable."""
-    live.prefetch([*_LISTINGS.values(), "bindings"])
-    listed = {kind: live.broker.get(path, list) for kind, path in _LISTINGS.items()}
-    bindings, unlisted = listings.bindings(live.broker)
+    live.prefetch(map(listings.quickest, [*_LISTINGS.values(), "bindings"]))
+    listed = {kind: listings.across_vhosts(live.broker, path) for kind, path in _LISTINGS.items()}
+    listed["bindings"], unlisted = listings.declared_bindings(live.broker)
 
-    listed["bindings"] = [one for one in bindings if one["source"]]
     listed["vhosts"] = [one for one in listed["vhosts"] if "name" in one]  # missing while it is being deleted
     listed["vhost-limits"] = [
         {"vhost": one["vhost"], "name": name, "value": value}

@@ -4,13 +4,16 @@ import json
 from collections.abc import Collection
 from copy import deepcopy
 from dataclasses import dataclass
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
+from rabbitmq_ec2.cluster import bert
 from rabbitmq_ec2.cluster.applied_objects import Key, Ledger
 from rabbitmq_ec2.cluster.broker import Broker
 from rabbitmq_ec2.cluster.clock import Clock
 from rabbitmq_ec2.cluster.declarations import Declarations, Revision
+from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.cluster.rotation import login_names
 from rabbitmq_ec2.cluster.user_secrets import UserOrders, secret_name
@@ -67,13 +70,24 @@ def rehearse(
     _pass(cluster, declared, objects, ledger, note, exchange_types)
     live.prefetch(questions)
 
-    def ask(path: str, accept: str) -> Answer:
+    return _pass(cluster, declared, objects, ledger, partial(_ask, live), exchange_types)
+
+
+def _ask(live: Live, path: str, accept: str) -> Answer:
+    """Without an answer, the agent would postpone the change, and the plan would hide it with all its effects."""
+    try:
         answer = live.get(path, accept)
         # The agent watches whether dead letters are only passing through.
-        is_watched = path.startswith("/api/held-dead-letters") and answer.status == 200 and answer.body
-        return live.get(path, accept, again=True) if is_watched else answer
+        if path.startswith("/api/held-dead-letters") and answer.status == 200 and answer.body:
+            answer = live.get(path, accept, again=True)
 
-    return _pass(cluster, declared, objects, ledger, ask, exchange_types)
+        # RabbitMQ can encode in BERT what fails as JSON.
+        if answer.status < 500 or live.get(path, bert.MEDIA_TYPE).status < 500:
+            return answer
+        live.failures.append(f"RabbitMQ answered {path.partition('?')[0]} with HTTP {answer.status}")
+    except Unreachable as error:
+        live.failures.append(str(error))
+    return _nothing(path, accept)
 
 
 def rehearse_without_broker(cluster: str, deployed: Declarations | None, declared: Declarations) -> Outcome:

@@ -1,7 +1,7 @@
 """Where the exchanges of one virtual host send a message, as far as that follows from its routing key."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -37,13 +37,13 @@ ANYTHING = Traffic("#", is_pattern=True)
 class Routing:
     """The exchanges and bindings of one virtual host."""
 
-    def __init__(self, objects: Objects, vhost: str) -> None:
-        self._exchanges = {key.name: one for key, one in objects.items["exchanges"].items() if key.vhost == vhost}
-        self._policies = objects.by_vhost("policies")[vhost]
+    def __init__(self, exchanges: list[Item], policies: list[Item], bindings: list[Item]) -> None:
+        self._exchanges = {one["name"]: one for one in exchanges}
+        self._policies = policies
         self._bindings: dict[str, list[Item]] = defaultdict(list)
-        for binding in objects.by_vhost("bindings")[vhost]:
+        for binding in bindings:
             self._bindings[binding["source"]].append(binding)
-        self.bound = {destination_of(one) for bindings in self._bindings.values() for one in bindings}
+        self.bound = set(map(destination_of, bindings))
         self.delayed = sorted(name for name, one in self._exchanges.items() if one["type"] == DELAYED_TYPE)
 
     def exchanges(self) -> list[str]:
@@ -97,6 +97,12 @@ class Routing:
         is_taken = any(passes or (passes is None and surely) for _, passes in verdicts)
         if not is_taken and (alternate := self.alternate(exchange)):
             yield Destination("exchange", alternate)
+
+
+def routings(objects: Objects, vhosts: Iterable[str]) -> dict[str, Routing]:
+    """Those of these virtual hosts, from one pass over the objects."""
+    exchanges, policies, bindings = map(objects.by_vhost, ("exchanges", "policies", "bindings"))
+    return {vhost: Routing(exchanges[vhost], policies[vhost], bindings[vhost]) for vhost in vhosts}
 
 
 def destination_of(binding: Item) -> Destination:

@@ -9,7 +9,11 @@ import pika
 import pytest
 
 from rabbitmq_ec2.cluster import loopback
+from rabbitmq_ec2.cluster.applied_objects import Key
+from rabbitmq_ec2.cluster.broker import PROBE_VHOST
 from rabbitmq_ec2.operations.plan import screen
+from rabbitmq_ec2.operations.plan.live import Live
+from rabbitmq_ec2.operations.plan.objects import read_objects
 from rabbitmq_ec2.operations.plan.validation import POLICY_KEYS
 from tests.lab.dead_letters.test_held_dead_letters import declare_blocked
 from tests.lab.queues.test_queue_semantics import eventually
@@ -297,6 +301,42 @@ def test_expiry_and_lower_limits_delete_what_the_plan_says_and_nothing_else(brok
     broker.wait()
     with connected(broker, "orders", "shop") as channel:
         assert depth(channel, "classic") == 4
+
+
+def test_the_plugin_lists_the_same_objects_as_rabbitmq(broker, deployer):
+    def without_plugin(method, path, **more):
+        return loopback.Answer(404, {}) if "/all-objects/" in path else deployer.request(method, path, **more)
+
+    def only_plugin(method, path, **more):
+        assert not path.startswith(("/api/vhosts", "/api/queues", "/api/bindings"))
+        return deployer.request(method, path, **more)
+
+    deployer.carry_out(declared({"listed": {"max_bytes": 10**9}}, {"lister": {"virtual_host": "listed"}}))
+    broker.api("PUT", f"vhosts/{PROBE_VHOST}", {})
+    broker.api("PUT", f"queues/{PROBE_VHOST}/probe", {"durable": True})
+    with connected(broker, "lister", "listed") as channel:
+        channel.exchange_declare("inner", "headers")
+        channel.exchange_bind("inner", "amq.topic", "a.#")
+        channel.queue_declare("mine", exclusive=True)
+        channel.queue_declare("log", durable=True, arguments={"x-queue-type": "stream"})
+        channel.queue_declare("größe", durable=True, arguments={"x-max-length": 5, "own": {"nested": [1]}})
+        for queue in ("mine", "log", "größe"):
+            channel.queue_bind(queue, "inner", arguments={"x-match": "any", "to": queue})
+
+        own, listed = (read_objects(Live(request)) for request in (without_plugin, only_plugin))
+
+    for vhost in own.items["vhosts"].values():
+        del vhost["cluster_state"]
+    assert listed == own
+    assert listed.get(Key("queues", "listed", "mine"))["exclusive"]
+    assert not listed.get(Key("vhosts", PROBE_VHOST))
+
+
+@pytest.mark.parametrize("kind", ["vhosts", "queues", "bindings"])
+def test_only_an_administrator_gets_the_objects_of_all_teams(broker, kind):
+    broker.api("PUT", "users/watcher", {"password": "watcher", "tags": "monitoring,policymaker"})
+    answer = loopback.request("GET", f"/api/all-objects/{kind}", port=broker.port(API), login=("watcher", "watcher"))
+    assert answer.status == 401
 
 
 @pytest.mark.drill

@@ -12,6 +12,7 @@ from rabbitmq_ec2.cluster import loopback
 from rabbitmq_ec2.cluster.backup.recreated import read_recreated
 from rabbitmq_ec2.cluster.declarations import DOCUMENT, REQUEST, Declarations, User, VirtualHost
 from rabbitmq_ec2.cluster.errors import NotYet
+from rabbitmq_ec2.cluster.listings import quickest
 from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.cluster.rotation import Order
 from rabbitmq_ec2.cluster.user_secrets import UserOrders
@@ -52,7 +53,7 @@ class Cluster:
         return {"SecretString": json.dumps(login), "VersionId": "1"}
 
     def request(self, method, path, body=None, **_):
-        path = path.removeprefix("/api/").partition("?")[0]
+        path = path.removeprefix("/api/").removeprefix("all-objects/").partition("?")[0]
         kind, *names = map(unquote, path.split("/"))
         self.on_request(path)
         if path in self.failing:
@@ -234,7 +235,7 @@ def test_a_listing_that_fails_stops_nothing_else_and_ends_the_deployment_with_it
     }
     assert {kind for kind, path in done.items() if path not in cluster.objects} == {listing}
     [problem] = cluster.passes(4)
-    assert f"GET /api/{listing}" in problem
+    assert f"GET /api/{quickest(listing)}" in problem
 
 
 def test_a_server_error_in_an_unchanged_virtual_host_fails_the_task_but_no_deployment(cluster, world):

@@ -247,6 +247,8 @@ class World:
             "GET /api/whoami", lambda _: Answer(200, {"name": "administrator", "tags": ["administrator", "monitoring"]})
         )
         self.loopback.on("GET /api/held-dead-letters", [])
+        for kind in ("vhosts", "queues", "bindings"):
+            self.loopback.on(f"GET /api/all-objects/{kind}", status=404)
         for check in (WITHOUT_LEADER, WITHOUT_MEMBER, RESOURCE_ALARMS):
             self.loopback.on(f"GET /api/{check}", {"status": "ok"})
         self.loopback.on("GET /api/feature-flags", [])

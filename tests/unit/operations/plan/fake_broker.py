@@ -12,6 +12,7 @@ class FakeBroker(Cluster):
         self.objects, self.failing, self.changes = {}, {}, []
         self.on_request = lambda path: None
         self.connections, self.waiting = [], {}
+        self.lists_all_objects = True
 
     def use(self, queue, **statistics):
         """Creates the queue `VHOST/NAME` if necessary."""
@@ -26,6 +27,8 @@ class FakeBroker(Cluster):
 
     def request(self, method, path, body=None, **more):
         kind, *names = map(unquote, path.removeprefix("/api/").partition("?")[0].split("/"))
+        if kind == "all-objects" and not self.lists_all_objects:
+            return Answer(404, {})
         if kind == "messages":
             return self._messages(f"{body['vhost']}/{body['queue']}", body["limit"])
         if (method, kind) == ("DELETE", "connections"):

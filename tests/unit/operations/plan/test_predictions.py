@@ -8,6 +8,7 @@ import pytest
 
 from rabbitmq_ec2.cluster.rotation import Order
 from rabbitmq_ec2.cluster.user_secrets import UserOrders
+from rabbitmq_ec2.operations.errors import ExitCode
 from rabbitmq_ec2.operations.plan import live
 from rabbitmq_ec2.operations.plan.model import Plan
 from tests.planning import CLUSTER, declared, effects, lines
@@ -381,6 +382,24 @@ def test_a_broker_that_hangs_costs_a_limited_time_and_hides_no_risk(
     assert "did not answer" in plan.unseen[0]
 
 
+@pytest.mark.parametrize("fault", ["hangs", "fails"])
+def test_a_check_without_an_answer_hides_neither_the_change_nor_its_loss(broker, deployer, monkeypatch, fault):
+    deployer.carry_out(shop())
+    broker.use("shop/work", messages=3)
+    monkeypatch.setattr(live, "LIMIT_SECONDS", 2)
+    ended = threading.Event()
+    if fault == "hangs":
+        broker.on_request = lambda path: path == "held-dead-letters/shop" and ended.wait(60)
+    else:
+        broker.failing = {"held-dead-letters/shop": 500}
+
+    plan = deployer.plan(with_policy({"message-ttl": 5}))
+    ended.set()
+    assert ("create", "policy", "shop", "p") in lines(plan)
+    assert plan.code == ExitCode.UNKNOWN
+    assert "held-dead-letters/shop" in plan.unseen[0]
+
+
 def test_bindings_that_rabbitmq_cannot_list_are_not_taken_for_missing(broker, deployer):
     deployer.carry_out(old := shop(("events", "work", "a")))
     broker.failing = dict.fromkeys(("bindings", "bindings/shop", "exchanges/shop/events/bindings/source"), 500)
@@ -399,6 +418,19 @@ def test_the_number_of_requests_follows_the_changed_teams_and_not_the_queues(dep
     assert deployer.deploy(teams(9)) == []
     assert (deployer.plan(teams(9)).changes, len(deployer.requests)) == ([], 10)
     assert (len(deployer.plan(teams(8)).effects), len(deployer.requests)) == (1008, 10 + 2 * 18)
+
+
+def test_a_broker_without_the_plugins_listings_gives_the_same_plan(broker, deployer):
+    deployer.carry_out(shop(("events", "work", "a")))
+    broker.use("shop/work", messages=3)
+    new = shop(("events", "work", "b"))
+
+    plan = deployer.plan(new)
+    assert plan.with_loss("expected")
+    assert "GET /api/bindings" not in deployer.requests
+
+    broker.lists_all_objects = False
+    assert deployer.plan(new) == plan
 
 
 def test_the_live_broker_takes_no_change():
