@@ -24,6 +24,13 @@ class Result:
 
     code: int | None
     output: str
+    errors: str = ""
+    """The end of `output` that is from standard error."""
+
+    @property
+    def answer(self) -> str:
+        """Standard output alone. A program that succeeds can still log something, as `rabbitmqctl` does."""
+        return self.output.removesuffix(self.errors).strip()
 
     @property
     def ok(self) -> bool:
@@ -42,13 +49,13 @@ def run(arguments: Sequence[str], *, limit: float) -> Result:
     A killed process is not waited for, because it may be blocked on a disk or a hung NFS mount. Output goes to a file,
     because a pipe would stay open in every daemon that the program leaves behind.
     """
-    with tempfile.TemporaryFile() as output:
+    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as log:
         try:
             process = subprocess.Popen(
                 list(arguments),
                 stdin=subprocess.DEVNULL,
                 stdout=output,
-                stderr=subprocess.STDOUT,
+                stderr=log,
                 start_new_session=True,
             )
         except FileNotFoundError:
@@ -59,17 +66,20 @@ def run(arguments: Sequence[str], *, limit: float) -> Result:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
         output.seek(0)
-        said = output.read().decode(errors="replace").strip()
+        log.seek(0)
+        answer, errors = (file.read().decode(errors="replace").strip() for file in (output, log))
+
+    said = f"{answer}\n{errors}".strip()
     if process.returncode is None:
-        return Result(None, f"timed out after {limit:.0f} s" + (f": {said}" if said else ""))
-    return Result(process.returncode, said)
+        return Result(None, f"timed out after {limit:.0f} s" + (f": {said}" if said else ""), errors)
+    return Result(process.returncode, said, errors)
 
 
 def must(runner: Runner, arguments: Sequence[str], *, limit: float) -> str:
-    """Run a program that is expected to succeed, and return its output. Raises NotYet otherwise."""
+    """Run a program that is expected to succeed, and return its standard output. Raises NotYet otherwise."""
     result = runner(arguments, limit=limit)
     if not result.ok:
         outcome = "abandoned" if result.code is None else f"exit code {result.code}"
         command = textwrap.shorten(" ".join(arguments), SHOWN_CHARACTERS, placeholder=" ...")
         raise NotYet(f"`{command}`: {outcome}: {result.output[-400:]}")
-    return result.output
+    return result.answer

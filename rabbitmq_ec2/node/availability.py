@@ -33,8 +33,8 @@ DEAD = ("{false,false,false}", "{false,false,true}", "{false,true,false}")
 
 def is_dead(host: Host) -> bool:
     """Whether RabbitMQ itself says that it has stopped for good inside its running Erlang VM."""
-    answer = host.run(["rabbitmqctl", "eval", QUESTION], limit=ASK_LIMIT_SECONDS)
-    return answer.ok and answer.output.strip() in DEAD
+    result = host.run(["rabbitmqctl", "eval", QUESTION], limit=ASK_LIMIT_SECONDS)
+    return result.ok and result.answer in DEAD
 
 
 def needed_by_others(host: Host) -> str:

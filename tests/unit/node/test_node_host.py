@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from rabbitmq_ec2.cluster.clock import Clock, Steady, parse_stamp, wait_for
 from rabbitmq_ec2.cluster.commands import NOT_FOUND
 from rabbitmq_ec2.cluster.errors import NotYet, Refusal, Unreachable
 from rabbitmq_ec2.node.__main__ import main
+from rabbitmq_ec2.node.availability import is_dead
 from rabbitmq_ec2.node.machine.files import Account, directory, give_tree, write
 from rabbitmq_ec2.node.machine.metadata import Metadata
 from rabbitmq_ec2.node.machine.services import Services
@@ -30,6 +32,20 @@ from tests.unit.node.world import mode_of, myself
 def test_a_programs_output_and_exit_code_come_back() -> None:
     result = commands.run(["sh", "-c", "echo out; echo err >&2; exit 3"], limit=10)
     assert (result.code, result.output, result.ok) == (3, "out\nerr", False)
+
+
+@pytest.mark.usefixtures("real_programs")
+@pytest.mark.parametrize("script", ["echo [1]; echo REPORT >&2", "echo REPORT >&2; echo [1]", "echo [1]; echo [1] >&2"])
+def test_what_a_successful_program_logs_is_not_in_its_answer(script):
+    assert commands.must(commands.run, ["sh", "-fc", script], limit=10) == "[1]"
+
+
+@pytest.mark.usefixtures("real_programs")
+def test_a_report_does_not_hide_that_the_broker_is_dead():
+    def run(_, limit):
+        return commands.run(["sh", "-c", "echo '{false,false,false}'; echo REPORT >&2"], limit=limit)
+
+    assert is_dead(SimpleNamespace(run=run))
 
 
 @pytest.mark.usefixtures("real_programs")
