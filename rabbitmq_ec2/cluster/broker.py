@@ -23,6 +23,9 @@ _NO_STATISTICS = "disable_stats=true"
 _CRASHED = (500, 502)
 """A load balancer answers 502 if RabbitMQ fails within a streamed response."""
 
+ALL_OBJECTS_API = "all-objects"
+"""The plugin's quicker listings since release 0.14 (plugin/src/inspect/inspect_objects_api.erl)."""
+
 WITHOUT_LEADER = "health/checks/quorum-queues-without-elected-leaders/all-vhosts/"
 WITHOUT_MEMBER = "health/checks/node-is-quorum-critical"
 RESOURCE_ALARMS = "health/checks/alarms"
@@ -55,9 +58,7 @@ class Broker:
         if answer.status != 200 or not isinstance(answer.body, kind):
             raise _failure("GET", path, answer)
 
-        resource = path.partition("?")[0]
-        body = without_probe(resource, answer.body)
-        return list(map(_with_tag_list, body)) if resource == "vhosts" and isinstance(body, list) else body
+        return _normalized(path, answer.body)
 
     def optional_list(self, path: str) -> list[dict[str, Any]]:
         """The list at `/api/<path>`; empty if there is no such path."""
@@ -73,7 +74,7 @@ class Broker:
             return None
         if answer.status != 200 or not isinstance(answer.body, list):
             raise _failure("GET", path, answer)
-        return list(without_probe(path, answer.body))
+        return list(_normalized(path, answer.body))
 
     def has(self, path: str) -> bool:
         answer = self._read(path)
@@ -354,6 +355,13 @@ def _quorum_queue(item: Mapping[str, Any]) -> QuorumQueue:
     online, leader = item.get("online") or (), item.get("leader") or ""
     members = item.get("members") or ()
     return QuorumQueue(item["name"], item["vhost"], leader if leader in online else "", members, online)
+
+
+def _normalized(path: str, body: Any) -> Any:
+    """An answer as callers get it, whether RabbitMQ or the plugin lists the collection."""
+    resource = path.partition("?")[0].removeprefix(f"{ALL_OBJECTS_API}/")
+    body = without_probe(resource, body)
+    return list(map(_with_tag_list, body)) if resource == "vhosts" and isinstance(body, list) else body
 
 
 def _with_tag_list(vhost: dict[str, Any]) -> dict[str, Any]:

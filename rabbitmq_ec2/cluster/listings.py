@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from rabbitmq_ec2.cluster.bert import Escaped
-from rabbitmq_ec2.cluster.broker import Broker, quoted, without_probe
+from rabbitmq_ec2.cluster.broker import ALL_OBJECTS_API, Broker, quoted
 from rabbitmq_ec2.cluster.errors import ServerError
 
 Item = dict[str, Any]
@@ -27,9 +27,6 @@ TILDE = "it has both arguments and a ~ in its key"
 
 USERS_API = "message-backup-users"
 """An endpoint of the plugin since release 0.14 (plugin/src/backup/message_backup_api.erl)."""
-
-ALL_OBJECTS_API = "all-objects"
-"""Likewise (plugin/src/inspect/inspect_objects_api.erl). It lists `_ALL_OBJECTS`."""
 
 _ALL_OBJECTS = ("vhosts", "queues", "bindings")
 _SECTIONS = ("vhosts", "permissions", "topic_permissions", "parameters", "global_parameters", "policies")
@@ -49,7 +46,7 @@ def across_vhosts(broker: Broker, path: str) -> list[Item]:
     RabbitMQ's own listings repeat much work for each virtual host, and with a hundred of those can outlast a request.
     """
     if quickest(path) != path and (found := broker.list_if_offered(quickest(path))) is not None:
-        return list(without_probe(path.partition("?")[0], found))
+        return found
     return list(broker.get(path, list))
 
 
@@ -58,7 +55,7 @@ def declared_bindings(broker: Broker, sources: Collection[Exchange] | None = Non
     try:
         found, unlisted = across_vhosts(broker, "bindings"), list[Exchange]()
     except ServerError:
-        found, unlisted = bindings(broker, sources)
+        found, unlisted = _bindings_in_parts(broker, sources)
     return [one for one in found if one["source"]], unlisted
 
 
@@ -66,6 +63,10 @@ def bindings(broker: Broker, sources: Collection[Exchange] | None = None) -> tup
     """The bindings of at least these exchanges, or of all, and the exchanges whose bindings RabbitMQ cannot list."""
     if (found := _try(broker, "bindings")) is not None:
         return found, []
+    return _bindings_in_parts(broker, sources)
+
+
+def _bindings_in_parts(broker: Broker, sources: Collection[Exchange] | None) -> tuple[list[Item], list[Exchange]]:
     existing = {(one["vhost"], one["name"]) for one in broker.get("exchanges?disable_stats=true&columns=vhost,name")}
     wanted = sorted(one for one in existing if one[1] and (sources is None or one in sources))
     found, unlisted = [], []

@@ -5,8 +5,9 @@ from typing import Any
 from urllib.parse import unquote
 
 from rabbitmq_ec2.cluster.applied_objects import Key
+from rabbitmq_ec2.cluster.broker import ALL_OBJECTS_API
 from rabbitmq_ec2.cluster.errors import Rejected
-from rabbitmq_ec2.cluster.listings import ALL_OBJECTS_API, USERS_API, describe
+from rabbitmq_ec2.cluster.listings import USERS_API, describe
 from rabbitmq_ec2.cluster.loopback import Answer
 from rabbitmq_ec2.operations.plan.objects import KINDS, Item, Objects, key_of
 from rabbitmq_ec2.operations.plan.validation import exchange_flaws, policy_flaws, queue_flaws

@@ -70,7 +70,11 @@ def key_of(kind: str, item: Item) -> Key:
 
 def read_objects(live: Live) -> Objects:
     """One request for each kind, whatever the number of teams. Raises Unreachable."""
-    live.prefetch(map(listings.quickest, [*_LISTINGS.values(), "bindings"]))
+    paths = [*_LISTINGS.values(), "bindings"]
+    live.prefetch(map(listings.quickest, paths))
+    if live.broker.list_if_offered(listings.quickest(_LISTINGS["vhosts"])) is None:
+        live.prefetch(paths)  # RabbitMQ's own listings are too slow to read in turn
+
     listed = {kind: listings.across_vhosts(live.broker, path) for kind, path in _LISTINGS.items()}
     listed["bindings"], unlisted = listings.declared_bindings(live.broker)
 

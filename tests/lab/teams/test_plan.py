@@ -312,6 +312,8 @@ def test_the_plugin_lists_the_same_objects_as_rabbitmq(broker, deployer):
         return deployer.request(method, path, **more)
 
     deployer.carry_out(declared({"listed": {"max_bytes": 10**9}}, {"lister": {"virtual_host": "listed"}}))
+    imported = [{"name": name, "metadata": {"tags": tags}} for name, tags in (("text", "eu,live"), ("null", None))]
+    broker.api("POST", "definitions", {"vhosts": imported})
     broker.api("PUT", f"vhosts/{PROBE_VHOST}", {})
     broker.api("PUT", f"queues/{PROBE_VHOST}/probe", {"durable": True})
     with connected(broker, "lister", "listed") as channel:
@@ -328,6 +330,7 @@ def test_the_plugin_lists_the_same_objects_as_rabbitmq(broker, deployer):
     for vhost in own.items["vhosts"].values():
         del vhost["cluster_state"]
     assert listed == own
+    assert [listed.get(Key("vhosts", name))["tags"] for name in ("text", "null")] == [["eu", "live"], []]
     assert listed.get(Key("queues", "listed", "mine"))["exclusive"]
     assert not listed.get(Key("vhosts", PROBE_VHOST))
 

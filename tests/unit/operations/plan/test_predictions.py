@@ -433,6 +433,15 @@ def test_a_broker_without_the_plugins_listings_gives_the_same_plan(broker, deplo
     assert deployer.plan(new) == plan
 
 
+def test_rabbitmqs_own_slow_listings_are_read_at_the_same_time(broker, deployer):
+    deployer.carry_out(shop())
+    together = threading.Barrier(3, timeout=5)
+    broker.lists_all_objects = False
+    broker.on_request = lambda path: path in ("vhosts", "queues", "bindings") and together.wait()
+
+    assert deployer.plan(shop(("events", "work", "a"))).has_seen_broker
+
+
 def test_the_live_broker_takes_no_change():
     with pytest.raises(ValueError, match="must not send DELETE"):
         live.Live(None).broker.change("DELETE", "vhosts/shop", None)
