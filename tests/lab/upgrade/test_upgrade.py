@@ -11,10 +11,12 @@ from functools import partial
 import pika
 import pytest
 
+from rabbitmq_ec2.cluster.rabbitmq_versions import series
 from rabbitmq_ec2.lab.control import ask
 from rabbitmq_ec2.operations import logs
 from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Credentials
+from rabbitmq_ec2.operations.errors import ExitCode
 from rabbitmq_ec2.operations.status.survey import survey
 from tests.lab.amqp_client import connected, consume, publish
 from tests.lab.deployed import wait_until_ready
@@ -159,18 +161,28 @@ def logs_in(lab, credentials):
 
 @contextmanager
 def open_rotation(checkouts):
-    """The release rotates. Both logins work after the context, until the working tree revokes the old one."""
-    lab = checkouts.lab()
+    """The release rotates. Both logins work after the context, until the working tree revokes the old one.
+
+    On RabbitMQ 4.4, release 0.13 cannot finish a rotation, so the working tree resumes it.
+    """
+    lab, rotate = checkouts.lab(), f"rotate orders --yes --env {checkouts.name}"
+    gets_stuck = series(checkouts.settings["versions"]["rabbitmq"]["version"]) >= (4, 4)
     old = lab.credentials("orders")
     with Terminal(checkouts.old) as terminal:
-        terminal.call(f"rotate orders --yes --env {checkouts.name}")
+        said = terminal.call(rotate, code=ExitCode.NOT_READY if gets_stuck else ExitCode.OK)
+    assert ("password_hash" in said) == gets_stuck
     new = lab.credentials("orders")
 
     yield
 
+    if gets_stuck:
+        with Terminal(checkouts.new) as terminal:
+            terminal.call(rotate)
+        new = lab.credentials("orders")
+
     assert (logs_in(lab, old), logs_in(lab, new)) == (True, True)
     with Terminal(checkouts.new) as terminal:
-        terminal.call(f"rotate orders --yes --revoke --env {checkouts.name}")
+        terminal.call(f"{rotate} --revoke")
     assert (logs_in(lab, old), logs_in(lab, new)) == (False, True)
 
 
