@@ -18,6 +18,7 @@ from rabbitmq_ec2.operations.clients.broker import broker_of
 from rabbitmq_ec2.operations.clients.deployment import Credentials
 from rabbitmq_ec2.operations.errors import ExitCode
 from rabbitmq_ec2.operations.status.survey import survey
+from rabbitmq_ec2.settings import lab_release
 from tests.lab.amqp_client import connected, consume, publish
 from tests.lab.deployed import wait_until_ready
 from tests.lab.support.checkouts import deployed, templates, under_traffic
@@ -246,7 +247,9 @@ def test_a_release_rolls_to_the_working_tree_under_traffic_also_after_a_rollback
 
 @pytest.mark.expects_crash(process="ra_server_sup", reason="shutdown_error reason: killed")
 @pytest.mark.expects_crash(process="rabbit_channel|request process|cowboy_stream_h", reason="quorum_compat_overflow")
-def test_a_hung_queue_and_a_virtual_host_that_an_import_broke_work_after_the_upgrade(tmp_path):
+def test_a_hung_queue_and_a_virtual_host_that_an_import_broke_work_after_the_upgrade(tmp_path, monkeypatch):
+    """Always on Debian's RabbitMQ 4.3, because 4.4 drops the delayed messages that make the queue hang."""
+    monkeypatch.delenv(lab_release.VARIABLE, raising=False)
     with deployed(release_defects.RELEASE, tmp_path, NAME, 4590) as checkouts:
         lab = checkouts.lab()
         old = wait_until_ready(lab, lambda _: True)
