@@ -145,10 +145,12 @@ def identities(lab):
     return found
 
 
-def with_https(identity):
-    """No release's environment file has `access.management.plain`, so the management URL changes its scheme."""
+def upgraded(identity, lab):
+    """The management URL moves to HTTPS, unless the release's environment file asks for HTTP."""
     kind, name, value = identity
-    return (kind, name, value.replace("http://", "https://")) if name == "management-url" else identity
+    if name == "management-url" and not lab.environment.access.management.plain:
+        return kind, name, value.replace("http://", "https://")
+    return identity
 
 
 def logs_in(lab, credentials):
@@ -210,8 +212,10 @@ def deployed_and_used(release, directory):
         yield checkouts
 
 
+@pytest.mark.expects_crash(process="rabbit_shovel_dyn_worker_sup", reason="shutdown, ?restart")
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_release_rolls_to_the_working_tree_under_traffic_also_after_a_rollback(release, tmp_path):
+    """The migration's shovel restarts when a drain closes its connection."""
     with deployed_and_used(release, tmp_path) as checkouts:
         lab = checkouts.lab()
         old_instances = {node.instance_id for node in wait_until_ready(lab, lambda _: True)}
@@ -240,7 +244,7 @@ def test_a_release_rolls_to_the_working_tree_under_traffic_also_after_a_rollback
         checkouts.run(checkouts.new, sys.executable, "-m", "rabbitmq_ec2", "backup", "create", "--env", NAME)
         assert_stored(lab)
         assert_delayed(lab, stored_at)
-        assert {with_https(one) for one in before} - identities(lab) == set()
+        assert {upgraded(one, lab) for one in before} - identities(lab) == set()
         assert_probe_was_quiet(lab)
         print(f"{len(publisher.account.confirmed)} confirmed, longest gap {publisher.account.longest_gap:.1f} s")
 
