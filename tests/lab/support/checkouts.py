@@ -21,7 +21,7 @@ class Checkouts:
     """A release and the working tree, both with the release's own environment file. Without a release they are one."""
 
     def __init__(self, commit, directory, name, port):
-        self.name, self.new = name, copy_project(directory / "new")
+        self.commit, self.name, self.new = commit, name, copy_project(directory / "new")
         self.old = check_out(commit, directory / "old") if commit else self.new
         self.settings = yaml.safe_load((self.old / "environments/local.yaml").read_text())
         self.settings |= {"name": name, "cluster_name": f"rabbitmq-{name}", "aws_endpoint": f"http://localhost:{port}"}

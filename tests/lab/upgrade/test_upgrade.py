@@ -33,6 +33,7 @@ NAME = "upgrade"
 RELEASES = os.environ.get("RELEASE", "").split() or ROLLING
 SWITCHES_QUEUES = "6e23a86b"
 """Release 0.13, the only one whose queues drop their head because they have a limit and an exchange."""
+CANNOT_ROTATE_ON_4_4 = "6e23a86b"
 MESSAGES = 200
 DELAYS_SECONDS = range(5, 305, 5)
 """Due before, during and after the rolling update."""
@@ -169,7 +170,8 @@ def open_rotation(checkouts):
     On RabbitMQ 4.4, release 0.13 cannot finish a rotation, so the working tree resumes it.
     """
     lab, rotate = checkouts.lab(), f"rotate orders --yes --env {checkouts.name}"
-    gets_stuck = series(checkouts.settings["versions"]["rabbitmq"]["version"]) >= (4, 4)
+    version = checkouts.settings["versions"]["rabbitmq"]["version"]
+    gets_stuck = checkouts.commit[:7] == CANNOT_ROTATE_ON_4_4[:7] and series(version) >= (4, 4)
     old = lab.credentials("orders")
     with Terminal(checkouts.old) as terminal:
         said = terminal.call(rotate, code=ExitCode.NOT_READY if gets_stuck else ExitCode.OK)
