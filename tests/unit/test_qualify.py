@@ -1,7 +1,9 @@
 """`make qualify` up to its first lab, with release files on loopback, and its verdict."""
 
+import ast
 import hashlib
 import json
+import re
 import subprocess
 import sys
 from contextlib import closing
@@ -16,7 +18,7 @@ from rabbitmq_ec2.settings.default_versions import HASHICORP_KEY
 from tests.lab.qualify import __main__ as command
 from tests.lab.qualify import releases
 from tests.lab.qualify.__main__ import Outcome, Site
-from tests.lab.qualify.steps import STEPS, UPGRADE
+from tests.lab.qualify.steps import STEPS, UPGRADE, Step
 from tests.lab.support.publishers import Publishers
 from tests.signers import signer
 from tests.unit.settings.environment_files import ARCHIVED, ENVIRONMENTS, changed
@@ -139,7 +141,7 @@ def test_the_tests_cannot_deploy_the_environment_that_is_qualified(tmp_path, mon
     site.configure({})
     plan = subprocess.check_output(["make", "--dry-run", "destroy"], cwd=site.project, env=site.variables, text=True)
     assert "lab down --env qualify" in plan
-    assert [file.name for file in (site.project / "environments").iterdir()] == ["qualify.yaml"]
+    assert {file.name for file in (site.project / "environments").iterdir()} == {"local.yaml", "qualify.yaml"}
     assert "AWS_PROFILE" not in site.variables
 
 
@@ -191,3 +193,24 @@ def test_the_steps_name_files_that_exist_and_have_a_log_each(tmp_path):
 
     site = SimpleNamespace(report=tmp_path)
     assert len({Site.log_of(site, step.name) for step in STEPS}) == len(STEPS)
+
+
+def test_every_test_of_a_step_that_reads_the_history_is_left_out():
+    """The steps run in a copy of a clone, which may be shallow."""
+    readers = {}
+    for path in {command.PROJECT / path.partition("::")[0] for step in STEPS for path in step.paths}:
+        for file in path.glob("test_*.py") if path.is_dir() else [path]:
+            functions = [one for one in ast.parse(file.read_text()).body if isinstance(one, ast.FunctionDef)]
+            direct = {one.name for one in functions if re.search(r"check_out\(|'git'", ast.unparse(one))}
+            for one in functions:
+                if one.name.startswith("test_") and direct & {one.name, *(each.arg for each in one.args.args)}:
+                    readers[one.name] = "pytest.mark.not_in_qualify" in map(ast.unparse, one.decorator_list)
+    assert "test_off_keeps_a_backlog_until_the_target_takes_it" in readers
+    assert [name for name, is_marked in readers.items() if not is_marked] == []
+
+
+def test_a_step_leaves_out_the_marked_tests(tmp_path):
+    site = Site(tmp_path, tmp_path, trustme.CA())
+    marked = "@pytest.mark.not_in_qualify\ndef test_b(): assert 0"
+    (site.project / "test_it.py").write_text(f"import pytest\ndef test_a(): pass\n{marked}")
+    assert site.test(Step("it", ["test_it.py"], "not drill or lab")) == Outcome(1, [], True)

@@ -27,7 +27,7 @@ from tests.lab.deployed import wait_until_ready
 from tests.lab.support.checkouts import deployed
 from tests.lab.support.manual_steps import follow
 
-pytestmark = [pytest.mark.lab, pytest.mark.drill]
+pytestmark = [pytest.mark.lab, pytest.mark.drill, pytest.mark.not_in_qualify]
 
 NAME, PORT = "recovery", 4623
 REGION = "us-west-2"

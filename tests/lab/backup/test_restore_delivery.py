@@ -343,6 +343,7 @@ def test_a_backup_of_release_0_6_delivers_everything(team: Operator) -> None:
     assert {queue: team.received(queue, len(bodies)) for queue, bodies in expected.items()} == expected
 
 
+@pytest.mark.not_in_qualify
 def test_a_restore_on_release_0_6_names_its_limits_and_resumes_after_the_upgrade(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, aws: EmulatedAws
 ) -> None:

@@ -278,6 +278,7 @@ def test_a_restore_keeps_the_flag_and_the_origin(team, channel):
 
 
 @pytest.mark.drill
+@pytest.mark.not_in_qualify
 def test_a_rollback_to_release_0_12_and_the_upgrade_from_it_lose_nothing(team, tmp_path):
     broker = team.broker
 

@@ -73,6 +73,7 @@ def test_only_harmless_copies_reach_the_target(pair, tmp_path):
 
 
 @pytest.mark.parametrize("begun_by", [pytest.param("this release", marks=pytest.mark.drill), "0.8"])
+@pytest.mark.not_in_qualify
 def test_off_keeps_a_backlog_until_the_target_takes_it(pair, tmp_path, monkeypatch, release_0_8, begun_by):
     with Migrating(*pair, tmp_path, worker={"consumes": ["jobs"]}) as shop:
         with shop.channel(shop.source) as channel:
@@ -158,6 +159,7 @@ def test_a_links_queue_that_expired_and_came_back_fails_verify(pair, tmp_path):
 
 
 @pytest.mark.drill
+@pytest.mark.not_in_qualify
 def test_on_ends_a_harmful_link_of_0_8_and_resumes_after_an_interrupted_off(pair, tmp_path, release_0_8):
     with Migrating(*pair, tmp_path, worker={"consumes": ["shard", "plain"]}) as shop:
         with shop.channel(shop.source) as channel:
@@ -182,6 +184,7 @@ def test_on_ends_a_harmful_link_of_0_8_and_resumes_after_an_interrupted_off(pair
 
 
 @pytest.mark.drill
+@pytest.mark.not_in_qualify
 def test_an_operator_can_give_up_a_backlog_of_copies(pair, tmp_path, monkeypatch, release_0_8):
     with Migrating(*pair, tmp_path, worker={"consumes": ["jobs"]}) as shop:
         with shop.channel(shop.source) as channel:

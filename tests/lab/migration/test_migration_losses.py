@@ -103,6 +103,7 @@ def test_only_the_queue_that_expired_with_a_backlog_fails_a_rollback(pair, new_s
 
 
 @pytest.mark.parametrize("targets", [1, 2])
+@pytest.mark.not_in_qualify
 def test_a_migration_of_0_12_is_protected_and_can_be_finished(pair, new_shop, targets, request, tmp_path):
     source, target = pair
     first, worker = new_shop(source, target, ["jobs"])

@@ -312,6 +312,7 @@ def test_a_fixed_delivery_limit_costs_no_message(team):
 
 
 @pytest.mark.parametrize("ending", ["finish", pytest.param("abort", marks=pytest.mark.drill)])
+@pytest.mark.not_in_qualify
 def test_a_migration_that_release_0_8_began_can_end(team, tmp_path, ending):
     released = check_out(RELEASE_0_8, tmp_path / "released")
     for queue in ("work", "parked"):

@@ -47,6 +47,7 @@ def test_eunit_passes_on_productions_erlang(tmp_path):
     assert " tests passed" in output
 
 
+@pytest.mark.not_in_qualify
 def test_the_modules_added_after_release_0_7_have_specifications_that_dialyzer_accepts(tmp_path):
     older = run(["git", "-C", PROJECT, "ls-tree", "-r", "--name-only", "ad50375", "plugin/src"]).stdout
     added = [file for file in (PROJECT / "plugin/src").rglob("*.erl") if f"/{file.name}" not in older]

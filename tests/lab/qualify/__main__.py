@@ -37,9 +37,6 @@ from tests.lab.support.publishers import Publishers
 
 LAB, PORT, CIDR = "qualify", 4640, "10.79.0.0/16"
 
-OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
-"""Plain brokers have fixed ports, which another test run may be using."""
-
 SHOWN_FAILURES = 5
 
 
@@ -71,7 +68,7 @@ class Outcome:
 
 
 class Site:
-    """A copy of the project whose only environment is the lab's, so that no test can deploy another."""
+    """A copy of the project whose only environments are labs, so that no test can deploy to AWS."""
 
     def __init__(self, directory: Path, report: Path, authority: trustme.CA) -> None:
         self.project, self.report = copy_project(directory / "project"), report
@@ -80,8 +77,9 @@ class Site:
         """A line for each of the plugin's guards that does not fit these versions."""
         self.changed: list[str] = []
         """A line for each guarded function whose text differs from that of the nearest version that has run."""
-        self._settings = yaml.safe_load((self.project / "environments/local.yaml").read_text())
-        for file in (self.project / "environments").iterdir():
+        local = self.project / "environments/local.yaml"
+        self._settings = yaml.safe_load(local.read_text())
+        for file in set(local.parent.iterdir()) - {local}:
             file.unlink()
         authority.cert_pem.write_to_path(trust := str(directory / "ca.pem"))
         # MAKEFLAGS has the caller's ENV, which would override this one in the tests' own `make deploy`.
@@ -95,14 +93,15 @@ class Site:
         text = yaml.safe_dump(self._settings | own | {"versions": versions})
         (self.project / file).write_text(text.replace(self._settings["vpc"]["create"]["cidr"], CIDR))
 
-    def test(self, tests: Step, prefix: Sequence[str] = ()) -> Outcome:
+    def test(self, tests: Step) -> Outcome:
         step = tests.name
         log, begun = self.log_of(step), time.monotonic()
         junit = self.project / f"{log.stem}.xml"
         say(f"{step}: running, see {log}")
-        options = ("-v", "-m", tests.markers, "--durations=10", f"--junitxml={junit}", f"--basetemp={self.project}-tmp")
+        markers = f"({tests.markers}) and not not_in_qualify"
+        options = ("-v", "-m", markers, "--durations=10", f"--junitxml={junit}", f"--basetemp={self.project}-tmp")
         with log.open("w") as output:
-            code = self._call([*prefix, sys.executable, "-m", "pytest", *options, *tests.paths], output)
+            code = self._call([sys.executable, "-m", "pytest", *options, *tests.paths], output)
         outcome = self.outcomes[step] = Outcome.read(junit, code)
         say(f"{step}: {outcome.passed} passed, {len(outcome.failures)} failed in {time.monotonic() - begun:.0f} s")
         return outcome
@@ -141,7 +140,7 @@ def run_tests(site: Site, current: Versions, candidate: Versions, files: Path, p
     site.changed = changed_functions(image)
     site.test(CLUSTER_FEATURES)
     for step in BROKER_STEPS:
-        site.test(step, OWN_NETWORK)
+        site.test(step)
 
     if changes(current, candidate):
         site.configure(served(current, publishers.url))
