@@ -108,7 +108,8 @@ class Queues(Section):
         default=10 * 1024**3,
         ge=1024**2,
         le=1024**4,
-        description="Maximum total size of message bodies per queue, 1 MiB to 1 TiB. The first limit reached applies.",
+        description="Maximum total size of a queue's messages, 1 MiB to 1 TiB. A quorum queue counts their properties "
+        "and headers too. The first limit reached applies.",
     )
     max_stream_bytes: int | None = Field(
         default=None,

@@ -14,6 +14,12 @@ SMALL_MESSAGE_BYTES = 64
 LARGE_MESSAGE_BYTES = 1024**2
 """The range of a queue's average message size, by which a limit in messages is compared with one in bytes."""
 
+HEADER_BYTES = 1024
+"""What a message can add to a quorum queue's byte limit by moving there.
+
+That limit includes properties and headers, unlike a classic queue's, and a shovel turns earlier deaths into headers.
+"""
+
 _AGE_SECONDS = {"s": 1, "m": 60, "h": 3600, "D": 86400, "M": 30 * 86400, "Y": 365 * 86400}
 
 Settings = Mapping[str, Any]
@@ -28,7 +34,7 @@ def dropping_keys(before: Settings, after: Settings, kind: str, *, has_dead_lett
 
     # A queue that rejects publishes confirms nothing that it cannot keep.
     if after.get("overflow") == "drop-head":
-        yield from _lowered(_most_held(before), after, *LENGTHS)
+        yield from _lowered(_most_held(before, HEADER_BYTES if kind == QUORUM else 0), after, *LENGTHS)
         if before.get("overflow", "drop-head") != "drop-head":
             yield "overflow"
 
@@ -37,13 +43,12 @@ def dropping_keys(before: Settings, after: Settings, kind: str, *, has_dead_lett
         yield from _lowered(before, after, "delivery-limit")
 
 
-def _most_held(settings: Settings) -> Settings:
+def _most_held(settings: Settings, added_bytes: int) -> Settings:
     """Each of the two length limits also bounds the other."""
     messages, size = (_limit(settings.get(key)) for key in LENGTHS)
-    return {
-        "max-length": min(messages, size / SMALL_MESSAGE_BYTES),
-        "max-length-bytes": min(size, messages * LARGE_MESSAGE_BYTES),
-    }
+    held = min(messages, size / SMALL_MESSAGE_BYTES)
+    added = held * added_bytes if math.isfinite(held) else 0
+    return {"max-length": held, "max-length-bytes": min(size + added, messages * LARGE_MESSAGE_BYTES)}
 
 
 def _lowered(before: Settings, after: Settings, *keys: str) -> list[str]:

@@ -198,7 +198,11 @@ def _difference(
     has_dead_lettering = "dead-letter-exchange" in after
     dropping = set(dropping_keys(before, after, kind, has_dead_lettering=has_dead_lettering))
 
+    def change(key: str) -> str:
+        counts_headers = kind == QUORUM and key == "max-length-bytes" and key in dropping
+        remark = " including properties and headers" if counts_headers else ""
+        return f"{key} {shown(before.get(key))} -> {shown(after.get(key))}{remark}"
+
     changed = {key for key in {*before, *after} if after.get(key) != before.get(key)}
     named = dropping | {key for key in changed if key in before or after[key] != defaults.get(key)}
-    text = ", ".join(f"{key} {shown(before.get(key))} -> {shown(after.get(key))}" for key in sorted(named))
-    return text, bool(dropping)
+    return ", ".join(map(change, sorted(named))), bool(dropping)

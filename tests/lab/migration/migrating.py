@@ -91,9 +91,9 @@ class Migrating(ExitStack):
     def channel(self, side, user="guest"):
         return side.channel(vhost=self.vhost, user=user)
 
-    def copy_topology(self):
+    def copy_topology(self, migration=None):
         self._set_policies()
-        assert topology.apply(self.sides.target.broker, topology.compare(self.sides).missing) == {}
+        assert topology.apply(self.sides.target.broker, topology.compare(self.sides, migration).missing) == {}
         self._set_policies()
 
     def take(self, side, queue):

@@ -43,6 +43,22 @@ def release_0_8(tmp_path_factory):
     return check_out("111420d1", tmp_path_factory.mktemp("release") / "0.8")
 
 
+def test_topology_stops_where_the_same_byte_limit_holds_fewer_messages(pair, tmp_path):
+    def held(side):
+        with shop.channel(side) as channel:
+            publish(channel, "events", range(100, 200), content_type="application/json")
+        return shop.take(side, "recent")
+
+    with Migrating(*pair, tmp_path, worker={"consumes": ["recent"]}) as shop:
+        with shop.channel(shop.source) as channel:
+            declare(channel, "recent", "events", max_length_bytes=300, overflow="drop-head")
+        assert "300 -> 300 including properties and headers" in shop.call("topology", "--yes", expect=1)
+
+        shop.copy_topology(shop.migration.model_copy(update={"accept_drops": ("recent",)}))
+        assert held(shop.source) == list(range(100, 200))
+        assert 0 < len(held(shop.target)) < 20
+
+
 def test_only_harmless_copies_reach_the_target(pair, tmp_path):
     queues = ["plain", "pay", "bounded", "billing", "shard", "first", "second", "capped", "ruled"]
     with Migrating(*pair, tmp_path, worker={"consumes": queues}) as shop, shop.channel(shop.source) as channel:

@@ -14,20 +14,24 @@ from tests.unit.migration.test_checks import World
 from tests.unit.operations.test_effective_policies import CAPS, export_of, our_cluster, policy, queue, sides_of
 
 LENGTH, BYTES = CAPS.max_length, CAPS.max_length_bytes
+WITH_HEADERS = "max-length-bytes 1048576 -> 1048576 including properties and headers"
 
 DROPPING = [
     ({"max_length": LENGTH + 1, "overflow": "drop-head"}, f"max-length {LENGTH + 1} -> {LENGTH}"),
     ({"max_length_bytes": BYTES + 1, "overflow": "drop-head"}, f"max-length-bytes {BYTES + 1} -> {BYTES}"),
     ({"max_length_bytes": 1024**3, "overflow": "drop-head"}, f"max-length unset -> {LENGTH}"),
     ({"max_length_bytes": 1024**3}, f"max-length unset -> {LENGTH}"),
+    ({"max_length_bytes": 1024**2, "overflow": "drop-head"}, WITH_HEADERS),
+    ({"max_length_bytes": 1024**2, "max_length": 500}, WITH_HEADERS),
+    ({"max_length_bytes": 1024**2, "overflow": "drop-head", "queue_type": "quorum"}, WITH_HEADERS),
     ({"queue_type": "stream"}, "max-length-bytes unset -> "),
 ]
 
 KEEPING = [
     {},
     {"max_length": 500, "overflow": "drop-head"},
-    {"max_length_bytes": 1024**2, "overflow": "drop-head"},
-    {"max_length": LENGTH, "max_length_bytes": BYTES, "overflow": "drop-head"},
+    {"max_length_bytes": 1024**2, "overflow": "reject-publish"},
+    {"max_length": 500, "max_length_bytes": 1024**3, "overflow": "drop-head"},
     {"max_length": 500},
     {"max_length": LENGTH + 1},
     {"max_length": LENGTH + 1, "overflow": "reject-publish"},
@@ -113,6 +117,12 @@ def test_a_policy_of_the_target_can_shorten_a_lifetime(arguments, definition, dr
     target["policies"].append(policy("theirs", "", 5, definition))
     sides, _ = sides_of(export_of(queues=[queue("q", **arguments)]), target)
     assert bool(compare(sides, migration_of()).dropping) == drops
+
+
+def test_a_queue_that_stays_classic_keeps_its_room():
+    capped = queue("q", max_length_bytes=1024**2, overflow="drop-head", queue_type="classic")
+    sides, _ = sides_of(export_of(queues=[capped]), our_cluster("/") | {"queues": [capped]})
+    assert compare(sides, migration_of()).dropping == []
 
 
 def test_a_draft_is_compared_with_the_stream_limit_of_a_new_production_file(tmp_path):

@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 import pika
 
+from rabbitmq_ec2.migration.definitions.drops import HEADER_BYTES
 from tests.lab import ordinary_applications
 from tests.lab.migration.combinations.choices import Choice
 from tests.lab.queues.combinations.features import BODY, LENGTH
@@ -94,7 +95,7 @@ class Generated:
 
         # A queue that drops its head, or to which messages return, would lose some whenever it is full.
         returns = has("dlx", "loop", "long-loop", "self") or has("failure", "republish") or has("delayed_exchange")
-        self.expects_refusals = has("limit") and not (has("drop_head") or returns)
+        self.expects_refusals = has("limit") and not (has("drop_head") or has("policy_drop_head") or returns)
         self.window = LENGTH - 2 if has("limit") and not self.expects_refusals else WINDOW
 
         has_subscriber = not (has("route", "default", "hash") or has("failure", "republish"))
@@ -107,6 +108,8 @@ class Generated:
         for key in settings.keys() & {"message-ttl", "expires", "consumer-timeout"}:
             settings[key] = self._pace.lifetime * 1000
 
+        if self._has("limit", "bytes") and not self.expects_refusals:  # its window must fit as a quorum queue counts it
+            settings["max-length-bytes"] = LENGTH * (len(BODY) + HEADER_BYTES)
         if self._has("dlx"):
             settings["dead-letter-exchange"] = self._prefix + "failed"
         if self._has("limit") or self._has("dlx"):

@@ -93,7 +93,7 @@ class Journey:
         sheet["services"] = {name: entry for case in self.cases for name, entry in case.services().items()}
         if queues := [case.application.work for case in self.cases if self._needs_consent(case)]:
             sheet["shovel_despite_limit"] = queues
-        # Some cases have `drop-head` without a limit. None comes near the target's, and every message is counted.
+        # Some cases have `drop-head`. None comes near its limit on the target, and every message is counted.
         sheet["accept_drops"] = [case.application.work for case in self.cases]
         file.write_text(yaml.safe_dump(sheet))
 
