@@ -279,7 +279,8 @@ def test_a_fault_is_named_with_who_acts(change: Change, severity: str, who: str,
 @pytest.mark.parametrize(
     ("arguments", "found"),
     [
-        ({"x-queue-type": "quorum", "x-max-length-bytes": 9}, None),
+        ({"x-queue-type": "quorum", "x-max-length": 9}, None),
+        ({"x-queue-type": "quorum", "x-max-length-bytes": 9}, "including properties and headers"),
         ({"x-max-length": 9, "x-dead-letter-exchange": ""}, 'overflow "drop-head" -> "reject-publish"'),
         ({"x-max-length": 9, "x-overflow": "drop-head"}, None),
         ({"x-queue-type": "quorum", "x-delivery-limit": -1}, "delivery-limit -1 -> 20"),
