@@ -472,7 +472,8 @@ def test_every_restore_stops_at_a_disk_alarm(team, running):
 def test_a_batch_that_a_failure_left_uncounted_is_reported(team):
     """The classic queue is suspended, so the import is killed between announcing its batch and counting it."""
     with team.channel() as channel:
-        channel.queue_declare("q", durable=True, arguments={"x-queue-type": "classic"})
+        # A queue that may drop would be asked for its room before the announcement.
+        channel.queue_declare("q", durable=True, arguments={"x-queue-type": "classic", "x-overflow": "reject-publish"})
         publish(channel, "q", numbered(4))
         job = Job(team.back_up(), (team.vhost, "q"))
         channel.queue_purge("q")
