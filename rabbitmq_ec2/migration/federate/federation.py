@@ -55,10 +55,6 @@ _SEE_LOG = (
     "The target's log names the cause (addresses are tried from its nodes). Nothing is lost meanwhile; "
     "run the same command again."
 )
-_CLOSE_CONNECTIONS = (
-    "If only connections are listed, close them in the source's management UI, because RabbitMQ leaves them open when "
-    "a link is removed while it starts. Otherwise, see the target's log. Then run the same command again."
-)
 _DELIVER_BACKLOG = (
     "These may be the only copies, so they are kept. If their number does not fall, look for a full queue on the "
     "target and make room in it, or see the target's log. If you know that the source's queues got the originals, you "
@@ -110,7 +106,7 @@ class Federation:
         """Let all links deliver their backlog, and remove them. Raises OperationError while anything is left."""
         self._end(self._ours())
         # Links end with their policy. An upstream removed first would leave them running.
-        self._wait(self._links, "federation links still run", _CLOSE_CONNECTIONS)
+        self._wait(self._close_connections, "federation links still run")
 
         for item in self._upstreams():
             path = f"parameters/federation-upstream/{quoted(item['vhost'])}/{quoted(item['name'])}"
@@ -252,12 +248,26 @@ class Federation:
         """What the target says of its links; nothing where it lacks the plugin for that."""
         return self._target.broker.optional_list("federation-links")
 
+    def _connections(self) -> list[str]:
+        connections = self._source.broker.get("connections", list)
+        return [item["name"] for item in connections if str(item.get("user", "")).startswith(f"{PREFIX}federation ")]
+
+    def _close_connections(self) -> list[str]:
+        """Returns the links that are left afterward, because one that still runs connects again.
+
+        RabbitMQ leaves a connection open when its link is removed while it starts. From 4.3.9 on, the change of
+        permissions in `_stop` restarts each link at just that time.
+        """
+        if names := self._connections():
+            for name in names:
+                remove(self._source.broker, f"connections/{quoted(name)}")
+            time.sleep(2 * RECONNECT_SECONDS)
+        return self._links()
+
     def _links(self) -> list[str]:
         """The connections of links to the source, and the links that the target reports."""
-        connections = self._source.broker.get("connections", list)
-        mine = [item for item in connections if str(item.get("user", "")).startswith(f"{PREFIX}federation ")]
         links = [item for item in self._status() if str(item.get("upstream", "")).startswith(PREFIX)]
-        return [f"a link's connection {item['name']}" for item in mine] + [
+        return [f"a link's connection {name}" for name in self._connections()] + [
             f"link of {item['exchange']}" for item in links
         ]
 

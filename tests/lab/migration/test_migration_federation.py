@@ -1,7 +1,7 @@
 """What `topology` and federation do between two real brokers."""
 
 import pytest
-from pika.exceptions import NackError
+from pika.exceptions import ConnectionClosedByBroker, NackError
 
 from rabbitmq_ec2.migration.clusters.view import look
 from rabbitmq_ec2.migration.definitions import topology
@@ -57,6 +57,26 @@ def test_topology_stops_where_the_same_byte_limit_holds_fewer_messages(pair, tmp
         shop.copy_topology(shop.migration.model_copy(update={"accept_drops": ("recent",)}))
         assert held(shop.source) == list(range(100, 200))
         assert 0 < len(held(shop.target)) < 20
+
+
+def test_off_closes_a_connection_that_a_link_has_left_behind(pair, tmp_path, monkeypatch):
+    """RabbitMQ leaves it if the link is removed while it starts, which a change of its permissions provokes."""
+    monkeypatch.setattr(federation, "LIMIT_SECONDS", 20)
+    with Migrating(*pair, tmp_path, worker={"consumes": ["jobs"]}) as shop:
+        with shop.channel(shop.source) as channel:
+            declare(channel, "jobs", "events")
+        shop.copy_topology()
+        shop.federation.on()
+
+        stray = shop.sides.source.admit("federation stray", shop.vhost, read=".*")
+        shop.source.api("PUT", f"users/{quoted(stray.username)}", {"password": stray.username, "tags": ""})
+        with shop.channel(shop.source, "worker") as application, shop.channel(shop.source, stray.username) as left:
+            until(lambda: stray.username in str(shop.source.api("GET", "connections")))
+            shop.federation.off()
+            application.queue_declare("jobs", passive=True)
+            with pytest.raises(ConnectionClosedByBroker):
+                left.connection.sleep(5)
+        assert shop.federation.left() == []
 
 
 def test_only_harmless_copies_reach_the_target(pair, tmp_path):

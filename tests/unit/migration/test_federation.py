@@ -93,12 +93,18 @@ def test_a_link_that_does_not_run_is_named(monkeypatch: pytest.MonkeyPatch) -> N
         pair.federation.on()
 
 
-def test_off_says_how_to_end_a_connection_that_outlives_its_link(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_off_does_not_take_a_link_that_connects_again_for_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    def reconnect(seconds):
+        if seconds > federation.RECONNECT_SECONDS:
+            pair.source.lists["connections"].append(link | {"name": "c -> b"})
+
     monkeypatch.setattr(federation, "LIMIT_SECONDS", 0)
-    pair = Pair()
-    pair.source.lists["connections"] = [{"name": "a -> b", "user": "migration federation /"}]
-    with pytest.raises(OperationError, match=r"(?s)connection a -> b.*close them"):
+    monkeypatch.setattr(federation.time, "sleep", reconnect)
+    pair, link = Pair(), {"name": "a -> b", "user": "migration federation /"}
+    pair.source.lists["connections"] = [link, {"name": "d -> b", "user": "billing"}]
+    with pytest.raises(OperationError, match="connection c -> b"):
         pair.federation.off()
+    assert [path for method, path, _ in pair.source.calls if method == "DELETE"] == ["connections/a -> b"]
 
 
 def test_the_plugin_is_asked_for_before_anything_is_made() -> None:
