@@ -72,7 +72,9 @@ connect(VHost, Name) ->
 
 %% Only names and an alert's description pass, because any other term can contain a password.
 text({tls_alert, {_, Description}}) -> Description;
-text({options, {Option, _, {error, Reason}}}) when is_atom(Option) -> text(Option) ++ " cannot be read: " ++ text(Reason);
+text({options, {Option, _, {error, Reason}}}) -> text({Option, Reason});
+text({File, Reason}) when File =:= cacertfile; File =:= certfile; File =:= keyfile ->
+    text(File) ++ " cannot be read: " ++ text(Reason);
 text({options, Option}) -> "invalid TLS option " ++ text(Option);
 text(Reason) when is_atom(Reason) -> atom_to_list(Reason);
 text(Reason) when tuple_size(Reason) > 0 -> text(element(1, Reason));
