@@ -10,6 +10,7 @@ import pytest
 from pika.adapters.blocking_connection import BlockingChannel
 
 from rabbitmq_ec2.cluster.backup.definitions import cluster_id
+from rabbitmq_ec2.cluster.limits import UNROUTABLE
 from rabbitmq_ec2.operations.backup import commands, restore, transfer
 from rabbitmq_ec2.operations.backup.expiry import Lease, Renewal
 from rabbitmq_ec2.operations.backup.stored import timestamp
@@ -17,6 +18,7 @@ from rabbitmq_ec2.operations.backup.target import Target
 from rabbitmq_ec2.settings.load import load_environment
 from tests.lab.backup.test_message_backup import DELAYED, TIMES, Team, declare_delays, drain, numbered, publish
 from tests.lab.dead_letters.test_held_dead_letters import declare_blocked
+from tests.lab.delayed_messages.test_delayed_losses import until
 from tests.lab.deployed import PROJECT
 from tests.lab.support import brokers as plain
 from tests.lab.support.brokers import Brokers, broker_image, build_plugin, plain_brokers
@@ -152,6 +154,7 @@ def test_a_queue_returns_with_its_chain_of_exchanges(team: Operator) -> None:
     with team.channel() as channel:
         channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
         channel.exchange_declare("Order", "direct", durable=True)
+        channel.queue_declare(UNROUTABLE, durable=True)  # as a deployment does
         channel.exchange_bind("Order", "later")
         for name in ("q", "neighbor"):
             channel.exchange_declare(name, "fanout", durable=True, auto_delete=True)
@@ -162,7 +165,7 @@ def test_a_queue_returns_with_its_chain_of_exchanges(team: Operator) -> None:
             publish(channel, name, numbered(5), "later", **SOON)
         team.save(10)
         channel.queue_delete("q")
-    assert team.received("neighbor", 5) == numbered(5)
+    assert team.received("neighbor", 5) == team.received(UNROUTABLE, 5) == numbered(5)
 
     team.run("--queue", "q")
     team.run("--queue", "q")
@@ -252,6 +255,9 @@ def test_skipped_messages_survive_a_full_delay_queue(team: Operator) -> None:
     with team.channel() as channel:
         channel.queue_bind("q", "later", "unbound")
         publish(channel, "both", [b"an empty queue would take them all"], "later", **{"x-delay": 3_600_000})
+    # Until the worker has returned that message, it is unacknowledged and does not count toward the limit.
+    overview = "element(2, quorum_compat_queue:query(Q, overview))"
+    until(team.brokers, 1, f"{team.lookup('amq.delayed.later')}, map_get(num_delayed_messages, {overview}) =:= 1")
     cap = f"operator-policies/{team.vhost}/cap"
     team.api.change("PUT", cap, {"pattern": "^amq", "apply-to": "queues", "definition": {"max-length": 5}})
     assert "5 are left" in team.run("--messages", code=4)
