@@ -19,6 +19,7 @@ from tests.lab.qualify import __main__ as command
 from tests.lab.qualify import releases
 from tests.lab.qualify.__main__ import Outcome, Site
 from tests.lab.qualify.steps import STEPS, UPGRADE, Step
+from tests.lab.support.brokers import TOO_OLD
 from tests.lab.support.publishers import Publishers
 from tests.signers import signer
 from tests.unit.settings.environment_files import ARCHIVED, ENVIRONMENTS, changed
@@ -151,6 +152,7 @@ def test_the_tests_cannot_deploy_the_environment_that_is_qualified(tmp_path, mon
         ("def test_a(): pass", Outcome(1, [], True)),
         ("def test_a(): pass\ndef test_b(): assert 0", Outcome(1, ["test_b"], True)),
         ("import pytest\ndef test_a(): pytest.skip()", Outcome(0, ["test_a"], True)),
+        (f"import pytest\ndef test_a(): pass\ndef test_b(): pytest.skip('{TOO_OLD} 9.9')", Outcome(1, [], True)),
         ("def test_a(absent): pass", Outcome(0, ["test_a"], False)),
         ("import absent", Outcome(0, ["test_it"], False)),
         ("", Outcome(0, ["pytest ended with exit code 5"], False)),

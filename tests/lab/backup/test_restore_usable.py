@@ -11,7 +11,7 @@ from tests.lab.backup import test_restore_delivery
 from tests.lab.backup.test_message_backup import declare_delays, drain, numbered, publish
 from tests.lab.ordinary_applications import queue, to
 from tests.lab.queues.test_queue_semantics import queue_names
-from tests.lab.support.brokers import broker_image, broker_version, plain_brokers
+from tests.lab.support.brokers import broker_image, plain_brokers, skip_before
 from tests.lab.test_ordinary_applications import polls
 from tests.unit.operations.backup.printed import follow
 
@@ -147,8 +147,7 @@ def test_a_budget_holds_whatever_form_an_import_gives_the_tags(team):
 
 
 def test_messages_with_a_delivery_time_keep_it_even_beyond_a_queues_limit(team):
-    if broker_version() < (4, 4):
-        pytest.skip("RabbitMQ delays a published message only from 4.4 on")
+    skip_before(4, 4, because="earlier ones delay no published message")
     bodies = numbered(12, transfer.BATCH_BYTES // 3)
     due = time.time() + 30
     with team.channel() as channel:

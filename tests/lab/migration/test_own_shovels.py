@@ -9,7 +9,7 @@ import pytest
 
 from rabbitmq_ec2.lab.images.debian import OLD_DEBIAN
 from tests.lab.queues.test_queue_semantics import eventually
-from tests.lab.support.brokers import AMQP, broker_image, broker_version, plain_brokers
+from tests.lab.support.brokers import AMQP, broker_image, plain_brokers, skip_before
 
 pytestmark = [
     pytest.mark.lab,
@@ -283,8 +283,7 @@ def test_a_message_that_is_too_large_still_becomes_a_dead_letter(broker):
 
 @pytest.mark.parametrize("source", PROTOCOLS)
 def test_a_message_that_the_destination_cannot_route_still_becomes_a_dead_letter(broker, source):
-    if broker_version() < (4, 3, 7):
-        pytest.skip("shovels requeue such a message only from RabbitMQ 4.3.7 on")
+    skip_before(4, 3, 7, because="earlier shovels do not requeue such a message")
 
     route = Route(broker, broker, count=3)
     route.start(broker, source, "amqp10", **{"dest-address": "/exchanges/amq.direct/nowhere"})

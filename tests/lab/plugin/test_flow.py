@@ -21,7 +21,7 @@ from tests.lab.plugin.values.amqp import Amqp091
 from tests.lab.plugin.values.encoding import short
 from tests.lab.plugin.values.team import Team, broker_with_all_protocols
 from tests.lab.queues.test_queue_semantics import declare, depth, eventually
-from tests.lab.support.brokers import AMQP, broker_image, broker_version, plain_brokers
+from tests.lab.support.brokers import AMQP, broker_image, plain_brokers, skip_before
 from tests.lab.support.bulk_publishers import sender
 from tests.lab.teams.test_team_limits import MIB, deploy
 
@@ -336,8 +336,8 @@ def test_a_slow_team_has_room_for_two_large_messages(team, channel, queue, mebib
 
 @pytest.mark.parametrize("protocol", ["amqp091", "amqp10", "mqtt", "stomp"])
 def test_a_slow_teams_small_messages_take_turns_and_stop_none_of_its_other_queues(team, channel, queue, protocol):
-    if protocol == "stomp" and broker_version() < (4, 4):
-        pytest.skip("STOMP's small messages take turns only from RabbitMQ 4.4 on: set RABBITMQ")
+    if protocol == "stomp":
+        skip_before(4, 4, because="STOMP's small messages take no turns before")
 
     other, body = team.new_name(), bytes(4000)
     declare(channel, other)

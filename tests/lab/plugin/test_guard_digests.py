@@ -8,6 +8,7 @@ from tests.lab.support.brokers import broker_image
 pytestmark = pytest.mark.lab
 
 
+@pytest.mark.not_in_qualify  # whose verdict names the changed functions
 def test_the_record_is_current_for_the_running_version():
     assert guard_digests.changed_functions(broker_image()) == [], (
         "check that the guards still fit these functions, and record them: contributing/new-rabbitmq-release.md"

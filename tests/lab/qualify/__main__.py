@@ -33,6 +33,7 @@ from tests.lab.plugin.guard_digests import changed_functions
 from tests.lab.qualify.guards import LEFT_OUT
 from tests.lab.qualify.releases import ARCHITECTURE, PROGRAMS, broker_recipe, changes, choose, fetch, served
 from tests.lab.qualify.steps import BROKER_STEPS, CLUSTER, CLUSTER_FEATURES, STEPS, UPGRADE, Step
+from tests.lab.support.brokers import TOO_OLD
 from tests.lab.support.publishers import Publishers
 
 LAB, PORT, CIDR = "qualify", 4640, "10.79.0.0/16"
@@ -46,7 +47,7 @@ def say(text: str) -> None:
 
 @dataclass(frozen=True)
 class Outcome:
-    """Of one step. A skipped test is among the failures."""
+    """Of one step. A skipped test is among the failures, unless it is about a later version of RabbitMQ."""
 
     passed: int
     failures: Sequence[str]
@@ -56,6 +57,7 @@ class Outcome:
     @classmethod
     def read(cls, junit: Path, exit_code: int) -> Outcome:
         cases = list(ElementTree.parse(junit).iter("testcase")) if junit.exists() else []
+        cases = [case for case in cases if not any(one.get("message", "").startswith(TOO_OLD) for one in case)]
         bad = [(case, one) for case in cases for one in case if one.tag in ("failure", "error", "skipped")]
         failures = list(dict.fromkeys(case.attrib["name"] for case, _ in bad))
         early = ("failed on setup", "collection failure")

@@ -21,6 +21,7 @@ from urllib.parse import quote
 from uuid import uuid4
 
 import pika
+import pytest
 from pika.adapters.blocking_connection import BlockingChannel
 
 from rabbitmq_ec2.cluster.commands import Result
@@ -217,6 +218,15 @@ def broker_image(recipe: Recipe = DEBIAN) -> Path:
 def broker_version() -> tuple[int, ...]:
     """Of the RabbitMQ in `broker_image()`, such as (4, 4, 2)."""
     return numbers(_version_in(broker_image()))
+
+
+TOO_OLD = "needs at least RabbitMQ"
+"""Begins the only reason for a skip that `make qualify` accepts."""
+
+
+def skip_before(*version: int, because: str) -> None:
+    if broker_version() < version:
+        pytest.skip(f"{TOO_OLD} {'.'.join(map(str, version))}, because {because}")
 
 
 def _version_in(root: Path) -> str:
