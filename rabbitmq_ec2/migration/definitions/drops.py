@@ -26,15 +26,17 @@ Settings = Mapping[str, Any]
 """A queue's policies and arguments combined, by policy key."""
 
 
-def dropping_keys(before: Settings, after: Settings, kind: str, *, has_dead_lettering: bool) -> Iterator[str]:
-    """The keys whose change does that. `kind` and `has_dead_lettering` describe the queue on the target."""
+def dropping_keys(
+    before: Settings, after: Settings, kind: str, *, has_dead_lettering: bool, added_bytes: int
+) -> Iterator[str]:
+    """The keys whose change does that. The other arguments describe the queue and each message on the target."""
     if kind == STREAM:
         yield from _lowered(before, after, "max-length-bytes", "max-age")
         return
 
     # A queue that rejects publishes confirms nothing that it cannot keep.
     if after.get("overflow") == "drop-head":
-        yield from _lowered(_most_held(before, HEADER_BYTES if kind == QUORUM else 0), after, *LENGTHS)
+        yield from _lowered(_most_held(before, added_bytes), after, *LENGTHS)
         if before.get("overflow", "drop-head") != "drop-head":
             yield "overflow"
 

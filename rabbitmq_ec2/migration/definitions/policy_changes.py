@@ -12,7 +12,7 @@ from rabbitmq_ec2.cluster.inheritance import with_inherited
 from rabbitmq_ec2.cluster.overflow import drops_head, is_default_operator_policy
 from rabbitmq_ec2.cluster.policy_choice import CLASSIC, EXCHANGE, QUORUM, STREAM, Series, merged
 from rabbitmq_ec2.migration.clusters.sides import PREFIX
-from rabbitmq_ec2.migration.definitions.drops import LENGTHS, LIFETIMES, dropping_keys
+from rabbitmq_ec2.migration.definitions.drops import HEADER_BYTES, LENGTHS, LIFETIMES, dropping_keys
 from rabbitmq_ec2.migration.definitions.policy_matching import (
     NEWEST,
     Definitions,
@@ -94,6 +94,7 @@ def policy_changes(
     kinds: Mapping[tuple[str, str], str],
     *,
     inherits: bool = False,
+    moves_messages: bool = False,
 ) -> list[Change]:
     """Compare the source with a target that has these policies, including the cluster's own.
 
@@ -109,7 +110,8 @@ def policy_changes(
         new_kind = kind if kind == EXCHANGE else kinds.get((vhost, name), kind)
         (before, tied_before), (after, tied_after) = old.outcomes(item, kind), new.outcomes(item, new_kind)
         added = defaults[vhost, new_kind]
-        differences = [_difference(one, other, new_kind, added) for one, other in product(before, after)]
+        growth = HEADER_BYTES if moves_messages and new_kind == QUORUM else 0
+        differences = [_difference(one, other, new_kind, added, growth) for one, other in product(before, after)]
         texts = {text for text, _ in differences} - {""}
         if not texts:
             continue
@@ -188,7 +190,7 @@ def _implied(
 
 
 def _difference(
-    before: Mapping[str, Any], after: Mapping[str, Any], kind: str, defaults: Mapping[str, Any]
+    before: Mapping[str, Any], after: Mapping[str, Any], kind: str, defaults: Mapping[str, Any], added_bytes: int
 ) -> tuple[str, bool]:
     """The changed keys as text, and whether one drops messages. A default that does not is left out."""
 
@@ -196,10 +198,10 @@ def _difference(
         return "unset" if value is None else json.dumps(value, ensure_ascii=False)
 
     has_dead_lettering = "dead-letter-exchange" in after
-    dropping = set(dropping_keys(before, after, kind, has_dead_lettering=has_dead_lettering))
+    dropping = set(dropping_keys(before, after, kind, has_dead_lettering=has_dead_lettering, added_bytes=added_bytes))
 
     def change(key: str) -> str:
-        counts_headers = kind == QUORUM and key == "max-length-bytes" and key in dropping
+        counts_headers = added_bytes and key == "max-length-bytes" and key in dropping
         remark = " including properties and headers" if counts_headers else ""
         return f"{key} {shown(before.get(key))} -> {shown(after.get(key))}{remark}"
 

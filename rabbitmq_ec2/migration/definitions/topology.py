@@ -235,7 +235,7 @@ def remedy_for(change: Change) -> str:
     """What lets `topology` copy the queues of a change in `Difference.dropping`."""
     steps = (
         "If the target's limit is enough for the queue, list it under `accept_drops` in the migration file. "
-        "Otherwise raise that limit, and still list a queue whose own limit is named, "
+        "Otherwise raise that limit, and still list a queue that has its own max-length-bytes, "
         "or a stream that has no size limit on the source"
     )
     if change.is_refused:
@@ -318,7 +318,7 @@ def _changes(source: Definitions, target: Definitions, planned: Sequence[Policy]
         (one["vhost"], one["name"]): QUORUM for one in source["queues"] if is_copied(one) and kind_of(one) != STREAM
     }
     kinds |= {(one["vhost"], one["name"]): kind_of(one) for one in target["queues"]}
-    return policy_changes(source, list(regular.values()), operator, kinds, inherits=inherits)
+    return policy_changes(source, list(regular.values()), operator, kinds, inherits=inherits, moves_messages=True)
 
 
 def apply(broker: Broker, missing: Sequence[Item]) -> dict[Item, str]:

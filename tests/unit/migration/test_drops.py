@@ -21,9 +21,6 @@ DROPPING = [
     ({"max_length_bytes": BYTES + 1, "overflow": "drop-head"}, f"max-length-bytes {BYTES + 1} -> {BYTES}"),
     ({"max_length_bytes": 1024**3, "overflow": "drop-head"}, f"max-length unset -> {LENGTH}"),
     ({"max_length_bytes": 1024**3}, f"max-length unset -> {LENGTH}"),
-    ({"max_length_bytes": 1024**2, "overflow": "drop-head"}, WITH_HEADERS),
-    ({"max_length_bytes": 1024**2, "max_length": 500}, WITH_HEADERS),
-    ({"max_length_bytes": 1024**2, "overflow": "drop-head", "queue_type": "quorum"}, WITH_HEADERS),
     ({"queue_type": "stream"}, "max-length-bytes unset -> "),
 ]
 
@@ -117,6 +114,18 @@ def test_a_policy_of_the_target_can_shorten_a_lifetime(arguments, definition, dr
     target["policies"].append(policy("theirs", "", 5, definition))
     sides, _ = sides_of(export_of(queues=[queue("q", **arguments)]), target)
     assert bool(compare(sides, migration_of()).dropping) == drops
+
+
+@pytest.mark.parametrize(
+    "more", [{"overflow": "drop-head"}, {"max_length": 500}, {"overflow": "drop-head", "queue_type": "quorum"}]
+)
+def test_a_dropping_byte_limit_stops_a_move_but_no_draft(topology, tmp_path, more):
+    arguments = {"max_length_bytes": 1024**2} | more
+    result, missing = topology(arguments)
+    assert (result.exit_code, missing, WITH_HEADERS in result.stdout) == (1, [], True)
+    assert [WITH_HEADERS in finding for finding in no_go(arguments)] == [True]
+    assert topology(arguments, accept_drops=("billing",))[0].exit_code == 0
+    assert draft(tmp_path, arguments).exit_code == 0
 
 
 def test_a_queue_that_stays_classic_keeps_its_room():
