@@ -70,9 +70,7 @@ def topology(sheet: Sheet = SHEET, yes: Yes = False, as_json: Json = False, gran
     if found.manual:
         say(f"for each object marked manual: {MANUALLY}")
     for remedy in sorted(set(map(remedy_for, found.dropping))):
-        say(
-            f"a queue marked drops would lose confirmed messages, so the target does not get it if it lacks it. {remedy}"
-        )
+        say(f"a queue marked drops would lose confirmed messages on the target, and is not made if missing. {remedy}")
     if outcome.failed or found.differing or found.manual or found.dropping:
         raise typer.Exit(ExitCode.FAILED if outcome.failed else ExitCode.NOT_READY)
 

@@ -235,7 +235,7 @@ def remedy_for(change: Change) -> str:
     """What lets `topology` copy the queues of a change in `Difference.dropping`."""
     steps = (
         "If the target's limit is enough for the queue, list it under `accept_drops` in the migration file. "
-        "Otherwise raise that limit, and still list a queue that has its own max-length-bytes, "
+        "Otherwise raise that limit, and still list a queue that drops at its own max-length-bytes, "
         "or a stream that has no size limit on the source"
     )
     if change.is_refused:
