@@ -87,7 +87,7 @@ def test_few_guards_are_required_and_only_on_exported_functions(broker):
 @pytest.mark.parametrize(("guard", "function"), [(guard, one) for guard in GUARDS for one in functions_of(guard)])
 def test_a_guard_whose_function_is_renamed_is_left_out_alone_or_fails_the_check_by_name(broker, guard, function):
     if guard not in needed():
-        pytest.skip("this version of RabbitMQ gets no such guard")
+        pytest.skip(f"needs a version of RabbitMQ that gets the guard of {function}")
     code, lines = check_with(broker, function)
     if guard in (*REQUIRED, *CALLED):
         assert (code, len(lines)) == (1, 1)
