@@ -58,7 +58,8 @@ class Follower:
         Raises Unreachable, or OperationError if another migration has taken over.
         """
         self._claim.confirm()
-        self._copies.renew(source, target)
+        self._copies.observe(source, target, intent.moving)
+        self._copies.renew()
 
         existing = self._shovels.options()
         limits = self._limits()
@@ -77,6 +78,7 @@ class Follower:
         stopped = [shovel for shovel in existing if shovel.vhost in vhosts and shovel not in kept]
         for shovel in stopped:
             self._shovels.stop(shovel)
+            self._copies.renew()
 
         # Each shovel can take seconds to start on a busy cluster, and a queue without a consumer may be expiring.
         for shovel in sorted(allowed, key=lambda one: not one.ends(source, target)[0].queues[one.place].expires):
@@ -88,6 +90,7 @@ class Follower:
                 refused[shovel] = Obstacle(f"its shovel cannot be set up: {error}", is_permanent=True)
             except OperationError as error:
                 refused[shovel] = Obstacle(f"{error.message}. {error.remedy}", is_permanent=True)
+            self._copies.renew()
 
         # The limit of a shovel that has just stopped is restored in the next pass.
         for way, limit in limits.items():

@@ -1,4 +1,4 @@
-"""A queue with `x-expires` is still on the target when its wave comes, however long that takes."""
+"""A queue with `x-expires` is still on the target when its wave comes, and until it has returned in a rollback."""
 
 import time
 from contextlib import ExitStack
@@ -64,3 +64,31 @@ def test_run_keeps_the_copies_of_the_queues_in_use(shop):
 
     assert sorted(received) == sorted([*range(10)] * 2)
     assert "expired" not in output()
+
+
+def test_a_rollback_keeps_the_backlog_until_the_consumers_have_returned(shop):
+    with shop.channel(shop.source) as channel:
+        for queue, arguments in QUEUES.items():
+            declare(channel, queue, "orders", expires=1000 * EXPIRY_SECONDS, **arguments)
+
+    with consume(shop, shop.source, []):
+        shop.copy_topology()
+        run, output = shop.start("run", "--yes")
+        until(lambda: "not there yet" in output(), output)
+
+    with consume(shop, shop.target, []):
+        until(lambda: "wave 1 has arrived" in output(), output)
+        run.kill()
+        back, output = shop.start("back", "1")
+        until(lambda: "not there yet" in output(), output)
+
+    with shop.channel(shop.target) as channel:
+        publish(channel, "orders", range(5))
+    time.sleep(1.5 * EXPIRY_SECONDS)
+
+    received = []
+    with consume(shop, shop.source, received):
+        until(lambda: back.poll() is not None, output)
+
+    assert sorted(received) == sorted([*range(5)] * 2), output()
+    assert back.returncode == 0, output()

@@ -1,6 +1,7 @@
-"""The target's copy of a queue is renewed for as long as the queue is in use on the source."""
+"""The target's copy of a queue is renewed for as long as the queue is in use, or its consumers are moving."""
 
 import time
+from itertools import pairwise
 
 import pytest
 
@@ -24,9 +25,9 @@ def pair():
     return pair
 
 
-def renewals_after(pair, monkeypatch, seconds):
+def renewals_after(pair, monkeypatch, seconds, **intent):
     monkeypatch.setattr(time, "monotonic", lambda: seconds)
-    pair.follow()
+    pair.follow(**intent)
     return len(renewals(pair))
 
 
@@ -97,3 +98,83 @@ def test_a_failed_renewal_delays_no_shovel_and_is_repeated(pair):
     pair.target.refuses = ""
     pair.follow()
     assert renewals(pair) == [RENEWAL]
+
+
+@pytest.mark.parametrize(("side", "way"), [("source", "forward"), ("target", "back")])
+def test_a_copy_is_renewed_while_its_consumers_are_between_the_clusters(pair, monkeypatch, side, way):
+    moving = {("/", "q"): way}
+    connect(getattr(pair, side), "q")
+    before = renewals_after(pair, monkeypatch, 0, moving=moving)
+
+    disconnect_all(getattr(pair, side))
+    counts = [renewals_after(pair, monkeypatch, seconds, moving=moving) - before for seconds in (15, 30, 45, 90)]
+    assert counts == [1, 2, 3, 4]
+
+
+def test_an_abandoned_queue_of_the_moving_wave_expires(pair):
+    pair.follow(moving={("/", "q"): "forward"})
+
+    assert renewals(pair) == []
+
+
+def test_a_queue_that_is_abandoned_on_the_target_gets_no_renewal(pair, monkeypatch):
+    connect(pair.target, "q")
+    assert renewals_after(pair, monkeypatch, 0) == 0
+
+    disconnect_all(pair.target)
+    assert [renewals_after(pair, monkeypatch, seconds) for seconds in (15, 30)] == [0, 0]
+
+
+class SlowShovels:
+    """Thirty other queues, whose shovels take 5 s each to start or stop."""
+
+    def __init__(self, pair, monkeypatch):
+        self.now = 0
+        self.renewed = []
+        self.seconds_to_renew = 0
+        self.queues = [f"other{number}" for number in range(30)]
+        for side in (pair.source, pair.target):
+            side.holds(queue("q", **EXPIRING), *map(queue, self.queues))
+
+        change = pair.sides.target.broker.change
+
+        def timed(method, path, *rest):
+            if path == LEASES_API:
+                self.renewed.append(self.now)
+                self.now += self.seconds_to_renew
+            elif path.startswith("parameters/shovel"):
+                self.now += 5
+            return change(method, path, *rest)
+
+        monkeypatch.setattr(pair.sides.target.broker, "change", timed)
+        monkeypatch.setattr(time, "monotonic", lambda: self.now)
+
+
+@pytest.mark.parametrize("side", ["source", "target"])
+@pytest.mark.parametrize("work", ["start", "stop"])
+def test_renewals_go_on_during_a_long_pass(pair, monkeypatch, side, work):
+    """The consumer on the target may leave right after the look that the pass works from."""
+    slow = SlowShovels(pair, monkeypatch)
+    connect(pair.target, *slow.queues, user="other")
+    if work == "stop":
+        pair.follow()
+        connect(pair.source, *slow.queues, user="other")
+    connect(getattr(pair, side), "q")
+
+    start = slow.now
+    pair.follow()
+
+    assert slow.now - start >= 150
+    assert max(later - earlier for earlier, later in pairwise([start, *slow.renewed, slow.now])) <= 20
+
+
+def test_failing_renewals_take_at_most_half_of_a_pass(pair, monkeypatch):
+    slow = SlowShovels(pair, monkeypatch)
+    slow.seconds_to_renew = 30
+    pair.target.refuses = LEASES_API
+    connect(pair.target, *slow.queues, user="other")
+    connect(pair.source, "q")
+    pair.follow()
+
+    assert len(pair.shovels()) == 30
+    assert slow.now <= 2 * 150 + 30
