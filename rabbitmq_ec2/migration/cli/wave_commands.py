@@ -319,10 +319,11 @@ def _return(
     migration: Migration, sides: Sides, chosen: Sequence[Wave], absent: list[str], *, awaits_backlog: bool
 ) -> None:
     federation = Federation(migration, sides, progress_to(False))
+    kept = {place for wave in chosen for place in wave.queues()}
     for wave in chosen:
         _announce(wave, "return to the source")
         with Screen(console) as screen:
-            move = Move(sides, wave, "source", federation, migration=migration, absent=absent)
+            move = Move(sides, wave, "source", federation, migration=migration, absent=absent, kept=kept)
             move.watch(screen, awaits_messages=awaits_backlog)
         patiently(partial(Ledger(sides).strike, WAVE.format(wave.number)))
         console.print(f"wave {wave.number} is back")

@@ -77,7 +77,8 @@ def return_all(
         holding = {place for place in places if target.messages[place] or place in uncounted}
 
         returning = (holding | {shovel.place for shovel in Shovels(sides).there()}) - delaying
-        outcome = follower.follow(source, target, Intent(dict.fromkeys(returning, "back"), returning=returning))
+        intent = Intent(dict.fromkeys(returning, "back"), returning=returning, kept=holding)
+        outcome = follower.follow(source, target, intent)
 
         # After the shovels have started, because a link cannot deliver its backlog to a full queue.
         if is_federated:

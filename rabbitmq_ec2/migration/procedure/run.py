@@ -145,6 +145,7 @@ class Move:
         *,
         migration: Migration,
         absent: Collection[str] = (),
+        kept: Collection[Place] = (),
     ) -> None:
         self._migration = migration
         self._sides, self._wave, self._towards = sides, wave, towards
@@ -154,7 +155,7 @@ class Move:
         if towards == "target":
             self._intent = forward_intent(migration, absent, arriving=wave.queues())
         else:
-            self._intent = back_intent(migration, absent, wave)
+            self._intent = replace(back_intent(migration, absent, wave), kept=kept)
         self._stalls = Stalls(migration.queues() if towards == "target" else ())
         self._back_since: float | None = None
         self._returned: set[Place] = set()
@@ -221,6 +222,8 @@ class Move:
                 unacknowledged=[queue for _, queue in sorted(awaited & self._stalls.unproven())],
             )
         except (Unreachable, OperationError) as error:  # the latter when a node comes back without its plugins
+            if isinstance(error, Unreachable):
+                self._follower.renew()
             words = " ".join(str(error).split())
             return Moment(self._wave, self._towards, {}, 0, {}, {}, [], [], 0, trouble=words)
 

@@ -18,6 +18,8 @@ class Intent:
     """The way that these queues' consumers are going. An opposite shovel would lock out an exclusive one."""
     returning: Collection[Place] = ()
     """The target's messages belong to the source's consumers. In other queues, they may be federated copies."""
+    kept: Collection[Place] = ()
+    """These must not expire on the target during a rollback, although their consumers may be on neither cluster."""
 
 
 def direction(place: Place, source: View, target: View, current: Direction | None, intent: Intent) -> Direction | None:

@@ -58,7 +58,7 @@ class Follower:
         Raises Unreachable, or OperationError if another migration has taken over.
         """
         self._claim.confirm()
-        self._copies.observe(source, target, intent.moving)
+        self._copies.observe(source, target, intent.kept)
         self._copies.renew()
 
         existing = self._shovels.options()
@@ -101,6 +101,10 @@ class Follower:
         stuck = self._stuck(allowed, obstacles)
         holding = {shovel: obstacle for shovel, obstacle in refused.items() if obstacles.has_backlog(shovel)}
         return Outcome(self._shovels.there(), stopped, stuck | holding)
+
+    def renew(self) -> None:
+        """Keep the copies that the last pass needed, while no pass is possible."""
+        self._copies.renew()
 
     def remove_all(self) -> None:
         """Remove every shovel and what it needed. Messages stay where they are."""

@@ -1,6 +1,6 @@
 """Keeps the target's copy of a queue from expiring while it waits for its consumers, or to be emptied for them.
 
-Only a use of the queue on either cluster leads to a renewal, so an abandoned queue still expires on both.
+Outside a rollback, only a use of the queue renews the copy, so an abandoned queue still expires on both clusters.
 Only the sheet's queues count. Any other may belong to one instance of a service, and would fill up after it has ended.
 """
 
@@ -26,7 +26,7 @@ class WaitingCopies:
         self._periods: dict[Place, float] = {}
         """The expiry time in seconds of each copy that has one."""
         self._needed: set[Place] = set()
-        """Until the next look: in use on either cluster, or moving since it last was."""
+        """In use on either cluster at the last look, or kept."""
         self._used: set[Place] = set()
         """On the source, since the copy's last renewal."""
         self._consumed: dict[Place, float] = {}
@@ -34,15 +34,15 @@ class WaitingCopies:
         self._renewed: dict[Place, float] = {}
         self._next_round = -inf
 
-    def observe(self, source: View, target: View, moving: Collection[Place]) -> None:
-        """Decide which copies to keep. The consumers of the `moving` queues may be on neither cluster for a while."""
+    def observe(self, source: View, target: View, kept: Collection[Place]) -> None:
+        """Decide which copies to renew until the next look. The `kept` ones need no consumer."""
         copies = {place: target.queues[place] for place in self._listed.intersection(target.queues)}
         self._periods = {place: one.expiry_seconds for place, one in copies.items() if one.expires and one.is_movable}
         self._consumed = dict.fromkeys({*target.consumers, *target.shoveled}, time.monotonic())
 
         in_use = self._in_use(source)
         self._used = (self._used | in_use).intersection(self._periods).difference(self._consumed)
-        self._needed = {*in_use, *self._consumed, *self._needed.intersection(moving)}.intersection(self._periods)
+        self._needed = {*in_use, *kept, *self._consumed}.intersection(self._periods)
         self._next_round = -inf
 
     def renew(self) -> None:

@@ -79,12 +79,16 @@ def test_a_rollback_keeps_the_backlog_until_the_consumers_have_returned(shop):
     with consume(shop, shop.target, []):
         until(lambda: "wave 1 has arrived" in output(), output)
         run.kill()
-        back, output = shop.start("back", "1")
-        until(lambda: "not there yet" in output(), output)
 
+    # The command never sees a consumer on the target, and then has to do without the source.
+    back, output = shop.start("back", "1")
     with shop.channel(shop.target) as channel:
         publish(channel, "orders", range(5))
+    until(lambda: "not there yet" in output(), output)
+
+    shop.source.evaluate("application:stop(rabbitmq_management).")
     time.sleep(1.5 * EXPIRY_SECONDS)
+    shop.source.evaluate("application:start(rabbitmq_management).")
 
     received = []
     with consume(shop, shop.source, received):

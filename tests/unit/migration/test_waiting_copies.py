@@ -1,4 +1,4 @@
-"""The target's copy of a queue is renewed for as long as the queue is in use, or its consumers are moving."""
+"""The target's copy of a queue is renewed for as long as the queue is in use, or a rollback needs it."""
 
 import time
 from itertools import pairwise
@@ -100,21 +100,17 @@ def test_a_failed_renewal_delays_no_shovel_and_is_repeated(pair):
     assert renewals(pair) == [RENEWAL]
 
 
-@pytest.mark.parametrize(("side", "way"), [("source", "forward"), ("target", "back")])
-def test_a_copy_is_renewed_while_its_consumers_are_between_the_clusters(pair, monkeypatch, side, way):
-    moving = {("/", "q"): way}
-    connect(getattr(pair, side), "q")
-    before = renewals_after(pair, monkeypatch, 0, moving=moving)
-
-    disconnect_all(getattr(pair, side))
-    counts = [renewals_after(pair, monkeypatch, seconds, moving=moving) - before for seconds in (15, 30, 45, 90)]
-    assert counts == [1, 2, 3, 4]
+def test_a_rollback_renews_a_copy_whose_consumers_are_on_neither_cluster(pair, monkeypatch):
+    assert [renewals_after(pair, monkeypatch, seconds, kept=RENEWAL) for seconds in (0, 14, 15, 90)] == [1, 1, 2, 3]
 
 
-def test_an_abandoned_queue_of_the_moving_wave_expires(pair):
-    pair.follow(moving={("/", "q"): "forward"})
+def test_a_queue_that_is_abandoned_during_its_wave_expires(pair, monkeypatch):
+    moving = {("/", "q"): "forward"}
+    connect(pair.source, "q")
+    assert renewals_after(pair, monkeypatch, 0, moving=moving) == 1
 
-    assert renewals(pair) == []
+    disconnect_all(pair.source)
+    assert [renewals_after(pair, monkeypatch, seconds, moving=moving) for seconds in (15, 30)] == [1, 1]
 
 
 def test_a_queue_that_is_abandoned_on_the_target_gets_no_renewal(pair, monkeypatch):
