@@ -62,7 +62,7 @@ lists:foldl(fun(Stream, Nodes) ->
     Move(Stream, [Node || Node <- Nodes, lists:member(Node, Replicas)], 3),
     lists:reverse(Nodes)
 end, [Node || {_, Node} <- Peers],
-[Stream || Stream <- rabbit_amqqueue:list_by_type(rabbit_stream_queue),
+[Stream || Stream <- rabbit_amqqueue:list_local_stream_queues(),
            is_pid(amqqueue:get_pid(Stream)), node(amqqueue:get_pid(Stream)) =:= node()]).
 """
 )

@@ -5,7 +5,8 @@
 -module(safeguard_streams).
 -export([list_local_stream_queues/1]).
 
-%% Only rabbit_stream_queue:list_with_minimum_quorum/0 calls it, and that crashes unless each stream has members.
+%% Its only caller in RabbitMQ, rabbit_stream_queue:list_with_minimum_quorum/0, crashes unless each stream has members.
+%% A drain uses it too (node/leaders.py), because the coordinator never answers a request to move such a stream.
 -spec list_local_stream_queues(fun(() -> [amqqueue:amqqueue()])) -> [amqqueue:amqqueue()].
 list_local_stream_queues(List) ->
     %% The record gets a process once the stream has a leader. Before that, the coordinator itself may not run yet.

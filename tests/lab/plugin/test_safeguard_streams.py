@@ -3,12 +3,14 @@
 import pytest
 
 from rabbitmq_ec2.cluster.errors import Unreachable
+from rabbitmq_ec2.node.leaders import TRANSFER_LEADERS
 from tests.lab.queues.test_queue_semantics import management
 from tests.lab.support.brokers import broker_image, plain_brokers
 
 pytestmark = [pytest.mark.lab, pytest.mark.xdist_group("safeguard streams")]
 
 STREAM = {"durable": True, "arguments": {"x-queue-type": "stream"}}
+HERE = {"x-queue-leader-locator": "client-local"}
 
 BEGIN_DECLARATION = """
 Name = rabbit_misc:r(<<"/">>, queue, <<"unfinished">>),
@@ -59,6 +61,22 @@ def test_the_quorum_check_names_only_the_streams_that_have_replicas(broker, inte
         channel.basic_publish("", "unfinished", b"usable again")
         assert sorted(critical_streams(broker)) == ["unfinished", *others]
         channel.queue_delete("unfinished")
+
+
+def test_a_drain_moves_the_streams_behind_a_half_deleted_one(broker):
+    names = ("unfinished", "wanted")
+    with broker.channel() as channel:
+        for name in names:
+            channel.queue_declare(name, durable=True, arguments=STREAM["arguments"] | HERE)
+        broker.evaluate(BEGIN_DELETION)
+
+        try:
+            broker.evaluate(TRANSFER_LEADERS)
+            leaders = {stream.name: stream.leader for stream in management(broker).replicated_queues()[1]}
+            assert leaders["wanted"] == "b2@localhost"
+        finally:
+            for name in names:
+                channel.queue_delete(name)
 
 
 @pytest.mark.expects_crash(process="cowboy_stream_h", reason="noproc.*list_with_minimum_quorum")
