@@ -129,7 +129,7 @@ def back(
         raise OperationError(f"there is no wave {number}", "`migrate plan` has their numbers.", ExitCode.BAD_INPUT)
 
     _begin_rollback(migration, sides)
-    _return(migration, sides, chosen, _known(migration, absent), awaits_backlog=True)
+    _return(migration, sides, chosen, _known(migration, absent), kept=chosen[0].queues(), awaits_backlog=True)
     _note(kept_streams(migration, sides.target))
 
     _accept(migration, sides, accept_expired, progress_to(False))
@@ -167,7 +167,8 @@ def abort(
 
     # One queue's backlog must not keep the other waves' services on the target.
     while moved := _not_on_source(sides, plan, absent):
-        _return(migration, sides, _with_lookalikes(migration, sides, moved[::-1]), absent, awaits_backlog=False)
+        chosen = _with_lookalikes(migration, sides, moved[::-1])
+        _return(migration, sides, chosen, absent, kept=migration.queues(), awaits_backlog=False)
 
     say = progress_to(False)
     left = return_all(migration, sides, Federation(migration, sides, say), say, keep or ())
@@ -316,10 +317,15 @@ def _with_lookalikes(migration: Migration, sides: Sides, waves: Sequence[Wave]) 
 
 
 def _return(
-    migration: Migration, sides: Sides, chosen: Sequence[Wave], absent: list[str], *, awaits_backlog: bool
+    migration: Migration,
+    sides: Sides,
+    chosen: Sequence[Wave],
+    absent: list[str],
+    *,
+    kept: Collection[Place],
+    awaits_backlog: bool,
 ) -> None:
     federation = Federation(migration, sides, progress_to(False))
-    kept = {place for wave in chosen for place in wave.queues()}
     for wave in chosen:
         _announce(wave, "return to the source")
         with Screen(console) as screen:

@@ -14,7 +14,7 @@ from typing import Literal
 
 from rabbitmq_ec2.cluster.errors import Unreachable
 from rabbitmq_ec2.migration.clusters.sides import Sides
-from rabbitmq_ec2.migration.clusters.view import Place, View, look
+from rabbitmq_ec2.migration.clusters.view import Place, View
 from rabbitmq_ec2.migration.federate.federation import Federation
 from rabbitmq_ec2.migration.file.model import Migration
 from rabbitmq_ec2.migration.plan.progress import missing, waiting
@@ -122,7 +122,7 @@ def following_meanwhile(migration: Migration, sides: Sides, intent: Intent) -> I
     def follow() -> None:
         while not done.wait(POLL_SECONDS):
             with suppress(Unreachable, OperationError):  # the next wave shows it
-                follower.follow(look(sides.source), look(sides.target), intent)
+                follower.follow(*follower.look(), intent)
 
     thread = threading.Thread(target=follow, daemon=True)
     thread.start()
@@ -190,7 +190,7 @@ class Move:
     def _moment(self) -> Moment:
         """A cluster that loses a node may not answer for a while. That is shown, and no reason to end."""
         try:
-            source, target = look(self._sides.source), look(self._sides.target)
+            source, target = self._follower.look()
             outcome = self._follower.follow(source, target, self._intent)
             away = missing(self._wave, self._towards, source, target, self._absent)
             unfinished = self._stuck(outcome) if self._towards == "target" else self._unreturned(target, bool(away))
@@ -222,8 +222,6 @@ class Move:
                 unacknowledged=[queue for _, queue in sorted(awaited & self._stalls.unproven())],
             )
         except (Unreachable, OperationError) as error:  # the latter when a node comes back without its plugins
-            if isinstance(error, Unreachable):
-                self._follower.renew()
             words = " ".join(str(error).split())
             return Moment(self._wave, self._towards, {}, 0, {}, {}, [], [], 0, trouble=words)
 

@@ -4,11 +4,11 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from rabbitmq_ec2.cluster.errors import Rejected
+from rabbitmq_ec2.cluster.errors import Rejected, Unreachable
 from rabbitmq_ec2.migration.clusters.claim import Claim
 from rabbitmq_ec2.migration.clusters.delivery_limits import DeliveryLimits, fixed_limit
 from rabbitmq_ec2.migration.clusters.sides import Sides
-from rabbitmq_ec2.migration.clusters.view import Place, View
+from rabbitmq_ec2.migration.clusters.view import Place, View, look
 from rabbitmq_ec2.migration.file.model import Migration
 from rabbitmq_ec2.migration.shovel.directions import Intent, direction, unmoved_queues
 from rabbitmq_ec2.migration.shovel.early_publishers import EarlyPublishers
@@ -102,9 +102,13 @@ class Follower:
         holding = {shovel: obstacle for shovel, obstacle in refused.items() if obstacles.has_backlog(shovel)}
         return Outcome(self._shovels.there(), stopped, stuck | holding)
 
-    def renew(self) -> None:
-        """Keep the copies that the last pass needed, while no pass is possible."""
-        self._copies.renew()
+    def look(self) -> tuple[View, View]:
+        """The source and the target, for a pass. Raises Unreachable, but keeps the copies that the last pass needed."""
+        try:
+            return look(self._sides.source), look(self._sides.target)
+        except Unreachable:
+            self._copies.renew()
+            raise
 
     def remove_all(self) -> None:
         """Remove every shovel and what it needed. Messages stay where they are."""
