@@ -45,9 +45,10 @@ PORTS = {
 
 @pytest.fixture(scope="module")
 def stock(tmp_path_factory):
-    """The same build of RabbitMQ, with nothing set but its listeners."""
+    """The same build of RabbitMQ, with its listeners and one deprecated feature, whose default depends on the build."""
     listeners = "".join(f"{name}.listeners.tcp.1 = 127.0.0.1:{PORTS[name]}\n" for name in ("mqtt", "stomp"))
     configuration = plain.CONFIGURATION.replace("default_queue_type = quorum\n", "") + listeners
+    configuration += "deprecated_features.permit.transient_nonexcl_queues = true\n"
     directory, plugins = tmp_path_factory.mktemp("stock"), [one.plugin for one in OPTIONAL]
     with (
         mock.patch.object(plain, "CONFIGURATION", configuration),
